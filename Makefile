@@ -11,7 +11,7 @@ LOCKED := --constraint constraints.txt --build-constraint constraints.txt
 PIN_PIP := $(PIP) install --quiet --constraint constraints.txt pip
 SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json' -o -name '*.[ch]')
 
-# The last release, 0.8.0, from which rolling upgrades start. tests/compat/interface.txt records the names that its manual shows.
+# The last release, 0.8.0, from which rolling upgrades start. tests/across/compat/interface.txt records the names that its manual shows.
 RELEASE := 3465d078
 RELEASE_DIR := .cache/release-$(RELEASE)
 
@@ -39,7 +39,7 @@ test-rest: test-tools ## run the quick tests that `make test` leaves out
 	$(PYTEST) -m "not slow" --part=rest $(ARGS)
 
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
-	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/integration/packaging/test_installed_build.py $(ARGS)
+	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/across/integration/packaging/test_installed_build.py $(ARGS)
 
 test-all: test-tools-slow ## run every test on an interpreted install, with long simulations, chaos and soak tests
 	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS) $(TESTS)
@@ -62,19 +62,19 @@ mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that g
 	touch $@
 
 test-kubernetes: $(VENV)/.dev .cache/conda.stamp .cache/kubernetes/bin last-release ## test linked clusters and NetworkPolicies on a stand-in kubelet (needs root)
-	$(BIN)/python -m pytest $(or $(TESTS),tests/kubernetes) --strict-skips --timeout 900 -rP $(ARGS)
+	$(BIN)/python -m pytest $(or $(TESTS),tests/across/kubernetes) --strict-skips --timeout 900 -rP $(ARGS)
 
 NODE_STATE ?= $(CURDIR)/.cache/node
 # COMPILE=dist builds the images from the wheel of `make dist`.
-WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/containers/node/node.sh run
+WITH_NODE = STATE="$(NODE_STATE)" COMPILE=$(COMPILE) tests/across/containers/node/node.sh run
 test-containers: $(VENV)/.dev $(NODE_STATE)/fetched ## build the images, and run them under Docker Compose and a real kubelet (needs root)
-	$(WITH_NODE) $(BIN)/python -m pytest $(or $(TESTS),tests/containers) --strict-skips --timeout 1800 $(ARGS)
+	$(WITH_NODE) $(BIN)/python -m pytest $(or $(TESTS),tests/across/containers) --strict-skips --timeout 1800 $(ARGS)
 
 sidecar-cost: COMPILE = 1
 sidecar-cost: $(VENV)/.dev $(NODE_STATE)/fetched ## measure the slim image's size, start-up and idle cost on a real kubelet (needs root)
-	$(WITH_NODE) $(BIN)/python -m tests.containers.sidecar_cost $(ARGS)
+	$(WITH_NODE) $(BIN)/python -m tests.across.containers.sidecar_cost $(ARGS)
 
-$(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt .python-version
+$(NODE_STATE)/fetched: tests/across/containers/node/fetch.sh constraints.txt .python-version
 	STATE="$(NODE_STATE)" $<
 	touch $@
 
@@ -84,13 +84,13 @@ $(NODE_STATE)/fetched: tests/containers/node/fetch.sh constraints.txt .python-ve
 
 # These tests share no servers, so any idle worker may take the next one.
 compat: $(VENV)/.dev .cache/conda.stamp $(TYPESCRIPT)/node_modules/.package-lock.json last-release ## check every release's stored data, and names, rolling upgrades and the SDK against the last release
-	COMPAT_RELEASE=$(RELEASE_DIR) $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/compat)
+	COMPAT_RELEASE=$(RELEASE_DIR) $(PYTEST) --dist worksteal $(ARGS) $(or $(TESTS),tests/across/compat)
 
 compare-released: $(VENV)/.dev last-release ## list how the last release's examples behave differently with this agent
-	$(BIN)/python -m tests.compat.behaviour $(RELEASE_DIR) $(ARGS)
+	$(BIN)/python -m tests.across.compat.behaviour $(RELEASE_DIR) $(ARGS)
 
 test-released: test-tools last-release ## run the last release's API and SDK tests against this agent
-	$(BIN)/python -m tests.compat.released_suite $(RELEASE_DIR) -n $(WORKERS) --dist loadgroup $(ARGS)
+	$(BIN)/python -m tests.across.compat.released_suite $(RELEASE_DIR) -n $(WORKERS) --dist loadgroup $(ARGS)
 
 last-release: $(RELEASE_DIR)/.installed ## install the last release into .cache
 
@@ -113,7 +113,7 @@ dist: typescript ## build the sdists, the compiled wheel, both SDKs and the Helm
 	$(BIN)/python charts/package.py dist $(IMAGE)
 
 check: static ## run the static checks and the quick unit, property and architecture tests
-	$(PYTEST) -q -m "not slow" tests/unit tests/property tests/architecture
+	$(PYTEST) -q -m "not slow" tests/across/unit tests/across/property tests/across/architecture
 
 static: typescript ## check lint rules, formatting, types and import layering
 	$(BIN)/ruff check .
@@ -158,17 +158,17 @@ fleet-picture: $(VENV)/.dev .cache/conda.stamp ## redraw the console in docs/ima
 SEEDS ?= 2000
 SEED ?= 1
 sim: $(VENV)/.dev ## check Raft invariants under simulated faults; SEED=1 SEEDS=2000
-	$(BIN)/python -m agent simulate raft --seed $(SEED) --seeds $(SEEDS) --processes 2
+	$(BIN)/python -m tests.simulators raft --seed $(SEED) --seeds $(SEEDS) --processes 2
 
 fuzz-native: $(VENV)/.dev ## compare the native module with its Python equivalents under ASan and UBSan; SEED=1 SEEDS=2000
-	$(BIN)/python -m tests.fuzz.native --first $(SEED) --seeds $(SEEDS) $(ARGS)
+	$(BIN)/python -m tests.across.fuzz.native --first $(SEED) --seeds $(SEEDS) $(ARGS)
 
 system-packages: ## install the Debian packages that the tests use (needs root or sudo)
 	.ci/install-system-packages
 
 test-tools: ## install the tests' Python, conda-forge and npm packages into the checkout
 	@$(MAKE) --silent --jobs 3 $(VENV)/.dev .cache/conda.stamp .cache/conda-oldest.stamp test-tools-npm
-	@$(BIN)/python -m tests.conformance.cache_suite --fetch-only
+	@$(BIN)/python -m tests.cache.conformance.cache_suite --fetch-only
 
 test-tools-slow: test-tools .cache/conda-slow.stamp ## also install the programs of the slow tests
 	.ci/install-system-packages tests/debian-packages-slow.txt || echo "The tests that need those packages are skipped."
@@ -182,11 +182,11 @@ install-compiled: $(VENV)/.dev ## install an unoptimized compiled build into the
 	PILOTFISH_COMPILE=1 PILOTFISH_OPTIMIZE=0 $(PIP) install --quiet $(LOCKED) --no-deps .
 
 coherence: $(VENV)/.dev ## check object staleness bounds while links and servers fail; RUNS=10
-	COHERENCE_SEEDS=$(or $(RUNS),10) $(BIN)/python -m pytest -q tests/integration/objects/test_coherence.py \
-		tests/integration/objects/test_coherence_regions.py -k "links or regions or linearizable"
+	COHERENCE_SEEDS=$(or $(RUNS),10) $(BIN)/python -m pytest -q tests/cache/integration/objects/test_coherence.py \
+		tests/cache/integration/objects/test_coherence_regions.py -k "links or regions or linearizable"
 
 chaos: $(VENV)/.dev ## kill, pause and (as root) partition agents, then check the histories; MINUTES=5 SEED=1
-	$(BIN)/python -m tests.chaos --minutes $(or $(MINUTES),5) --seed $(or $(SEED),1) $(ARGS)
+	$(BIN)/python -m tests.consensus.chaos --minutes $(or $(MINUTES),5) --seed $(or $(SEED),1) $(ARGS)
 
 constraints: ## update constraints.txt to the latest dependency versions
 	rm -rf $(VENV)/.fresh && $(PYTHON) -m venv $(VENV)/.fresh

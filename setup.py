@@ -21,13 +21,14 @@ ROOT = Path(__file__).resolve().parent
 # Each group becomes one shared library, with direct C calls inside it. The groups are compiled in parallel.
 REQUESTS = (
     "agent/core/http/*.py",
-    "agent/core/cache/*.py",
-    "agent/core/cache/eviction/*.py",
-    "agent/core/routing/*.py",
-    "agent/core/routing/predictive/*.py",
-    "agent/core/objects/item.py",  # a class that inherits from a compiled one
-    "agent/core/swim/lzw.py",
-    "agent/core/path_patterns.py",
+    "agent/proxy/http/*.py",
+    "agent/cache/http/*.py",
+    "agent/cache/eviction/*.py",
+    "agent/proxy/routing/*.py",
+    "agent/proxy/routing/predictive/*.py",
+    "agent/cache/objects/core/item.py",  # a class that inherits from a compiled one
+    "agent/cluster/swim/lzw.py",
+    "agent/core/breaker.py",
     "agent/core/placement/slots.py",
     "agent/core/placement/table.py",
     "agent/proxy/http2/*.py",
@@ -35,12 +36,11 @@ REQUESTS = (
     "agent/proxy/inference/*.py",
     *(f"agent/proxy/inference/core/{name}.py" for name in ("call_phases", "json_outline", "response_meter", "stats", "token_use", "usage")),
     *(f"agent/proxy/inference/core/{name}.py" for name in ("placement", "prefix_hasher", "prefix_index")),
-    "agent/runtime/http2/*.py",
-    "agent/runtime/batched_socket.py",
+    "agent/proxy/batched_socket.py",
     "agent/runtime/redaction.py",
     "agent/runtime/timer_wheel.py",
     "agent/runtime/tls/transport.py",
-    "agent/runtime/otlp/wire.py",
+    "agent/proxy/otlp/wire.py",
     *(f"agent/runtime/api/{name}.py" for name in ("call", "connection", "plan", "router", "wire")),
     *(f"agent/consensus/state/{name}.py" for name in ("kv", "outcomes", "reads", "value", "writes")),
     *(
@@ -138,8 +138,8 @@ DOCUMENTS = (
 )
 OBJECTS = (
     "agent/core/clocks/hybrid.py",
-    *(f"agent/core/objects/{name}.py" for name in ("leases", "record", "store", "version")),
-    *(f"agent/objects/{name}.py" for name in ("put_request", "results", "stats", "tier_selector", "writing")),
+    *(f"agent/cache/objects/core/{name}.py" for name in ("leases", "record", "store", "version")),
+    *(f"agent/cache/objects/{name}.py" for name in ("put_request", "results", "stats", "tier_selector", "writing")),
 )
 # Structures that msgspec builds need their interpreted annotations, and whitespace.py gains nothing from compiling.
 INTERPRETED = {"config.py", "decision.py", "messages.py", "whitespace.py", "__init__.py"}

@@ -7,12 +7,12 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from agent.access.audit import AuditLog
+from agent.access.local_caller import is_local_caller
 from agent.access.policy import Policy
 from agent.admin.api import RequestError
-from agent.coordinator.access_control import ANONYMOUS, CALLER, Caller
 from agent.core.access import RequiredGrant
+from agent.fleet.coordinator.access_control import ANONYMOUS, CALLER, Caller
 from agent.runtime.api.errors import ApiError
-from agent.runtime.local_caller import is_local_caller
 
 PUBLIC: Final = {"/healthz", "/readyz", "/readyz/outbound", "/", "/ui/{name}"}
 VIEWS: Final = {

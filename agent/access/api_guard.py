@@ -13,8 +13,8 @@ from agent.consensus.machine.outcome import Outcome
 from agent.consensus.state.context import StateContext
 from agent.consensus.state.errors import of_outcome, of_reason
 from agent.consensus.state.lease_owners import LeaseInfo
-from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
+from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.runtime.api.call import Call
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.declaration import Endpoint, operation_of

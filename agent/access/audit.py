@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from agent.access.readers import returns_data, users_in
 from agent.access.targets import target_of, target_of_document
-from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import Operation
 from agent.core.http.head import RequestHead
+from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint, operation_of
 from agent.runtime.api.errors import ApiError

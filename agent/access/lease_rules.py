@@ -11,8 +11,8 @@ from agent.consensus.state.context import StateContext
 from agent.consensus.state.declaration import StateEndpoint
 from agent.consensus.state.lease_owners import LEASE_INFO, LeaseInfo, describe
 from agent.consensus.state.remote_reads import ReadResponse
-from agent.coordinator.access_control import Caller
 from agent.core.access import Operation, RequiredGrant
+from agent.fleet.coordinator.access_control import Caller
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.plan import NUMBER_MAX

@@ -9,11 +9,11 @@ from agent.access.member_rules import RULES, UNRECORDED, ApiRequest, equivalent,
 from agent.access.policy import Policy
 from agent.access.readers import returns_data
 from agent.access.targets import target_of, target_of_document
-from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
 from agent.core.identity.policy import identity_matches
 from agent.documents.api.requests import sender_of
 from agent.documents.replication.members import OnResponse, member_identity
+from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.framework.config import Settings
 from agent.runtime.api.call import BufferedCall, Call
 from agent.runtime.api.errors import NO, ApiError
@@ -21,7 +21,7 @@ from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.router import Router
 
 if TYPE_CHECKING:
-    from agent.runtime.tls.contexts import WorkloadTls
+    from agent.proxy.tls_contexts import WorkloadTls
 
 
 def _agent_name(peer: str) -> str:

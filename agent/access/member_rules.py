@@ -4,24 +4,24 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from agent.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
-from agent.cells import endpoints as cells
-from agent.cells.routing.scenes import SceneRequest
-from agent.chat import endpoints as chat
-from agent.chat.characters import model as characters
-from agent.chat.personas.model import COLLECTION as PERSONAS
-from agent.chat.replies import token_batches
-from agent.chat.turns import api_keys
 from agent.core.access import Operation, RequiredGrant
 from agent.documents.api import endpoints as documents
 from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.network import Broadcast
-from agent.rooms.room import PRESENCE_QUERY
+from agent.roleplay.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
+from agent.roleplay.cells import endpoints as cells
+from agent.roleplay.cells.routing.scenes import SceneRequest
+from agent.roleplay.chat import endpoints as chat
+from agent.roleplay.chat.characters import model as characters
+from agent.roleplay.chat.personas.model import COLLECTION as PERSONAS
+from agent.roleplay.chat.replies import token_batches
+from agent.roleplay.chat.turns import api_keys
+from agent.roleplay.rooms.room import PRESENCE_QUERY
+from agent.roleplay.scenes import api as scenes
+from agent.roleplay.scenes.ordering import prefix_of
+from agent.roleplay.scenes.records import COLLECTION as SCENES
 from agent.runtime.api.declaration import Endpoint
-from agent.scenes import api as scenes
-from agent.scenes.ordering import prefix_of
-from agent.scenes.records import COLLECTION as SCENES
 
 _ROOMS: Final = "rooms"
 _ENDPOINTS: Final = {endpoint.handler: endpoint for api in (documents.API, chat.API, cells.API) for endpoint in api.endpoints}

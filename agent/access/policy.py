@@ -7,10 +7,10 @@ from functools import lru_cache
 from typing import Final
 
 from agent.consensus.machine.sorted_keys import end_of_prefix
-from agent.coordinator.access_control import ANONYMOUS, AccessControl, Caller, may
-from agent.coordinator.config import CoordinatorConfig
 from agent.core.access import RequiredGrant
 from agent.core.identity.policy import identity_matches
+from agent.fleet.coordinator.access_control import ANONYMOUS, AccessControl, Caller, may
+from agent.fleet.coordinator.config import CoordinatorConfig
 from agent.framework.access_config import AccessConfig, AccessGrant
 from agent.framework.exposure import is_loopback
 from agent.runtime.api.errors import NO, ApiError

@@ -9,8 +9,8 @@ from agent.access.targets import target_of
 from agent.consensus.state import system_keys
 from agent.consensus.state.declaration import StateEndpoint
 from agent.consensus.state.rules import named_key, range_need
-from agent.coordinator.access_control import ANONYMOUS, Caller
 from agent.core.access import RequiredGrant
+from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.runtime.api.call import Call
 from agent.runtime.api.guard import peer_of
 

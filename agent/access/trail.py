@@ -18,9 +18,9 @@ from msgspec import Raw
 from msgspec.json import decode, encode
 
 from agent.core.backoff import Backoff
+from agent.documents.destinations.interfaces import IndexUpdate, Message, is_accepted, iso_timestamp
+from agent.documents.destinations.receiver import Receiver
 from agent.framework.access_config import AccessAudit
-from agent.runtime.destinations.interfaces import IndexUpdate, Message, is_accepted, iso_timestamp
-from agent.runtime.destinations.receiver import Receiver
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:

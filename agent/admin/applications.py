@@ -13,7 +13,7 @@ from agent.proxy.cache.purging import KINDS, purge, subject
 from agent.runtime.bodies import read_json
 
 if TYPE_CHECKING:
-    from agent.core.gossip.interfaces import PurgeResult
+    from agent.cluster.gossip.interfaces import PurgeResult
 
 WAIT_S_MAX: Final = 60.0
 TTL_S_MAX: Final = 3_600.0

@@ -5,23 +5,23 @@ from time import monotonic, perf_counter, time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from agent import __version__
-from agent.core.http import grpc
 from agent.core.identity.policy import ANONYMOUS
+from agent.framework.build import build
 from agent.framework.context import AgentContext, DeclaredObjectives
 from agent.framework.exposition import Exemplar
 from agent.framework.metrics import Buckets, Families, MetricDefinitions, MetricSource
 from agent.framework.spec import FeatureSpec, resolve
+from agent.proxy.http import grpc
 from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.telemetry.inbound import ANY_PORT
-from agent.runtime.build import build
 
 if TYPE_CHECKING:
-    from agent.core.cache.bookkeeping import PartStats
-    from agent.core.routing.breaker import CircuitBreaker
-    from agent.core.routing.cluster import Cluster
-    from agent.core.routing.endpoint import Endpoint
+    from agent.cache.http.bookkeeping import PartStats
+    from agent.core.breaker import CircuitBreaker
     from agent.proxy.datapath import DataPath
+    from agent.proxy.routing.cluster import Cluster
+    from agent.proxy.routing.endpoint import Endpoint
     from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
     from agent.proxy.telemetry.inbound import CallerCounters, Results
 

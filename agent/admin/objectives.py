@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from agent.admin.api import error_response
 from agent.admin.responses import ObjectivesAccepted
-from agent.core.control.health import Milliseconds, Percentage, PerformanceTargets
+from agent.fleet.control.core.health import Milliseconds, Percentage, PerformanceTargets
 from agent.framework.context import AgentContext, DeclaredObjectives
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 

@@ -5,9 +5,9 @@ from typing import Literal, NotRequired, TypedDict
 from agent.core.statuses import CacheStatus
 from agent.core.units import Count
 from agent.framework.context import ReloadStatus
+from agent.framework.memory_pressure import MemoryUsage
 from agent.proxy.plugins.status import PluginHealth
 from agent.runtime.garbage_collection import CollectorStatus
-from agent.runtime.memory_pressure import MemoryUsage
 
 
 class Error(TypedDict):

@@ -6,13 +6,13 @@ from typing import Any
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import Findings
 from agent.app.sidecar_auth import is_bundled_auth
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
-from agent.core.routing.table import RouteTable, RouteTarget
-from agent.framework.addresses import endpoint_specs
 from agent.framework.config import Settings
 from agent.hooks import Plugin
+from agent.proxy.addresses import endpoint_specs
 from agent.proxy.inference.core.credentials import inherited_edits, is_secret, secret_names, sharing_of
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.table import RouteTable, RouteTarget
 
 
 def access_warnings(settings: Settings, plugins: Sequence[Plugin]) -> list[str]:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from agent.app.addresses import own_places
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.memory_defaults import plugin_cache_bytes, process_limit
@@ -26,22 +27,22 @@ from agent.app.sidecar_auth import (
 )
 from agent.app.tick_rate import TickRate
 from agent.core.host_port import host_and_port
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
-from agent.core.routing.predictive.cluster import make_cluster
-from agent.core.routing.table import RouteTable
 from agent.core.security import on_loopback
-from agent.framework.addresses import endpoint_specs, listen_addresses, parse_address
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
+from agent.proxy.addresses import endpoint_specs, listen_addresses, parse_address
 from agent.proxy.downstream.listener import Listener
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANSPARENT, ListenerContext
 from agent.proxy.mirror import send_for_plugin
 from agent.proxy.mux.server import ServerMux
 from agent.proxy.passthrough import Passthrough
 from agent.proxy.plugins.service_call import start_call
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.predictive.cluster import make_cluster
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.shards.shard_set import OWNERS
 from agent.proxy.telemetry.access_log import AccessLogger
 from agent.proxy.telemetry.counters import INBOUND, ListenerCounters
@@ -49,7 +50,6 @@ from agent.proxy.telemetry.explain import explanation_json
 from agent.proxy.upstream.health import check_health, keep_resolved
 from agent.proxy.upstream.pool import Pool
 from agent.proxy.upstream.sources import Sources
-from agent.runtime.addresses import own_places
 from agent.runtime.log import Logger
 from agent.runtime.resolver import is_name
 from agent.runtime.ticks import until_tick

@@ -26,15 +26,15 @@ def borrowed_identity(settings: Settings) -> Iterator[None]:
 
 
 async def _join(settings: Settings) -> asyncio.Task[None]:
-    from agent.core.identity.authority import ISSUER_NAME
-    from agent.features.discovery.client import DiscoveryClient
-    from agent.features.discovery.mesh import MeshDialer
-    from agent.features.discovery.routes import Routes
-    from agent.features.identity.renewal import FAILURES, Renewal
+    from agent.fleet.discovery.client import DiscoveryClient
+    from agent.fleet.discovery.mesh import MeshDialer
+    from agent.fleet.discovery.routes import Routes
+    from agent.fleet.identity.authority import ISSUER_NAME
+    from agent.fleet.identity.renewal import FAILURES, Renewal
+    from agent.proxy.tls_contexts import WorkloadTls
     from agent.proxy.upstream.dialer import Connector
     from agent.runtime.log import Logger
-    from agent.runtime.tls.contexts import WorkloadTls
-    from agent.runtime.transport.tls import TlsFiles
+    from agent.runtime.tls.mutual import TlsFiles
 
     config, connector, trust = settings.identity, Connector(), None
     assert config is not None

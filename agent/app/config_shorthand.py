@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from agent.app.registry import PEER_PORTS
 from agent.core.host_port import split_address
-from agent.core.ports import in_ranges
+from agent.fleet.ports import in_ranges
 
 _HTTP_URL: Final = re.compile(r"http://(\[[^/\]]+\]|[^/:@?#]+)(:[0-9]+)?/?", re.IGNORECASE)
 _HTTPS_URL: Final = re.compile(_HTTP_URL.pattern.replace("http", "https"), re.IGNORECASE)

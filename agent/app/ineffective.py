@@ -12,12 +12,12 @@ from msgspec import Struct
 
 from agent.app.config_env import redact_substitutions
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
-from agent.core.path_patterns import PLACEHOLDER
-from agent.core.routing.config import Match, Route, Service
-from agent.core.routing.match import host_matches, host_of, shadows
 from agent.framework.access_config import AccessConfig
 from agent.framework.config import Settings
 from agent.hooks import Plugin, Scope
+from agent.proxy.routing.config import Match, Route, Service
+from agent.proxy.routing.match import host_matches, host_of, shadows
+from agent.proxy.routing.path_patterns import PLACEHOLDER
 
 Findings = Iterator[tuple[str, str]]
 """Pairs of a configuration path and a message with the remedy."""

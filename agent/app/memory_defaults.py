@@ -9,8 +9,8 @@ from typing import Final
 from msgspec import Struct, structs
 
 from agent.app.sidecar_auth import is_bundled_auth
+from agent.cache.objects.core.config import ObjectsConfig
 from agent.consensus.config import ConsensusConfig
-from agent.core.objects.config import ObjectsConfig
 from agent.core.units import quantity
 from agent.documents.config import DocumentsConfig
 from agent.framework.config import Settings

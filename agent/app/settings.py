@@ -26,16 +26,16 @@ from agent.app.registry import FEATURES
 from agent.app.sidecar_auth import unchecked_calls
 from agent.app.validate import contradictions
 from agent.app.yaml_walk import Loader, Problem, Walker, hints_of
-from agent.core.identity.callers import injected_callers
 from agent.core.identity.config import IdentityConfig
 from agent.core.layered import mark_explicit
 from agent.core.pod_environment import BASE_CONFIG_VARIABLE
-from agent.core.routing.effective import with_effective_routes
-from agent.core.routing.overrides import parse_overrides
 from agent.core.units import Size
+from agent.fleet.identity.callers import injected_callers
 from agent.framework.config import Settings
 from agent.framework.exposure import exposures
 from agent.framework.spec import resolve
+from agent.proxy.routing.effective import with_effective_routes
+from agent.proxy.routing.overrides import parse_overrides
 from agent.runtime.log import Logger
 
 FILE_BYTES_MAX = 4 * 1024 * 1024

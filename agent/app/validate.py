@@ -6,11 +6,11 @@ from typing import Final
 
 from agent.app.registry import FEATURES
 from agent.core.identity.policy import pattern_problem
-from agent.core.routing.config import Service
-from agent.core.routing.table import conflicts
-from agent.framework.addresses import listen_addresses, parse_address
 from agent.framework.config import Settings
 from agent.framework.spec import enabled_specs, resolve
+from agent.proxy.addresses import listen_addresses, parse_address
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.table import conflicts
 
 _VIA: Final = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+(?::[0-9]{1,5})?")
 """RFC 9110 section 7.6.3: a pseudonym is a token."""

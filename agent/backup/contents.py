@@ -15,8 +15,8 @@ from agent.backup.archive import FRAME_BYTES_MAX, BackupError, Kind, Manifest, r
 from agent.consensus.hierarchy.core.part import GlobalPart, regional_registry
 from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.registry import SnapshotError
-from agent.coordinator.store.interfaces import Entry
 from agent.documents.storage import sqlite
+from agent.fleet.coordinator.store.interfaces import Entry
 from agent.runtime import scratch
 
 

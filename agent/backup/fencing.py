@@ -11,10 +11,10 @@ from agent.consensus.bootstrap import NUMBERS_PER_S, floor_now
 from agent.consensus.machine.commands import Delete, Put
 from agent.consensus.machine.machine import Machine
 from agent.consensus.state import retired_regions
-from agent.coordinator.shards.assigner import MAPS
-from agent.core.placement import document
-from agent.scenes.documents import HOME_KEY
-from agent.scenes.subjects import CHECKPOINT, mark_restored
+from agent.fleet.coordinator.shards.assigner import MAPS
+from agent.fleet.placement import document
+from agent.roleplay.scenes.documents import HOME_KEY
+from agent.roleplay.scenes.subjects import CHECKPOINT, mark_restored
 
 SHARD_MAPS: Final = f"data/{MAPS}".encode()
 """Follows the coordinator's configurable key prefix."""

@@ -9,7 +9,7 @@ import msgspec
 
 from agent.backup.archive import FRAME_BYTES_MAX, Kind, Manifest
 from agent.documents.storage import sqlite
-from agent.runtime.build import describe
+from agent.framework.build import describe
 
 
 def frames_of(directory: Path, copy: Path) -> Iterator[tuple[Kind, bytes]]:

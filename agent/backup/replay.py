@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from agent.backup import store_reader
 from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
-from agent.chat.turns import api_keys
 from agent.core.clocks.hybrid import make
 from agent.documents import damage
 from agent.documents.config import DocumentsConfig
@@ -33,6 +32,7 @@ from agent.documents.stats import DocumentStats
 from agent.documents.storage.database import Database
 from agent.documents.store import FAILOVER, JOINING, Environment
 from agent.documents.stored_names import FlagPrefix
+from agent.roleplay.chat.turns import api_keys
 
 _LIVE_LEASES: Final = "SELECT 1 FROM @leases WHERE expires > ?"
 

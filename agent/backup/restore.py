@@ -20,12 +20,12 @@ from agent.consensus.hierarchy.core.part import GlobalPart
 from agent.consensus.recovery import sole_member, write_group
 from agent.consensus.replica.log import Members, Peer
 from agent.consensus.wal.folder import WalInUse, lock, make_folder
-from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.shards.assigner import MAPS
-from agent.coordinator.store.factory import is_external, make_store
-from agent.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
 from agent.documents.storage import sqlite
 from agent.documents.storage.database import Database
+from agent.fleet.coordinator.config import CoordinatorStore
+from agent.fleet.coordinator.shards.assigner import MAPS
+from agent.fleet.coordinator.store.factory import is_external, make_store
+from agent.fleet.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
 from agent.framework.config import Settings
 from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory

@@ -11,8 +11,8 @@ from agent.backup import store_reader
 from agent.backup.archive import BackupError, Kind, Manifest, read_frames
 from agent.consensus.machine.registry import SnapshotError
 from agent.consensus.machine.snapshot import read_header
-from agent.coordinator.peers import SECRET
-from agent.coordinator.store.interfaces import Entry
+from agent.fleet.coordinator.peers import SECRET
+from agent.fleet.coordinator.store.interfaces import Entry
 from agent.runtime import scratch
 
 Frame = tuple[Kind, bytes]

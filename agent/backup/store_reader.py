@@ -15,7 +15,6 @@ from agent.backup import migrations
 from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
 from agent.backup.tables import Tables
-from agent.chat.turns import api_keys
 from agent.documents.config import DocumentsConfig
 from agent.documents.crdt.entries import Kind, Summary
 from agent.documents.damage import DAMAGE
@@ -29,6 +28,7 @@ from agent.documents.storage.database import ConfigurationError, Database, Row, 
 from agent.documents.storage.sqlite import FILE_NAME
 from agent.documents.store import DEPARTURE, JOINING
 from agent.documents.stored_names import FlagPrefix
+from agent.roleplay.chat.turns import api_keys
 
 PAGE_ROWS: Final = 256
 REVOKED_AT: Final = ("revoked_at",)

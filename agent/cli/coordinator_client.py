@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from agent.cli import http_client
 from agent.cli.responses import objects_of
-from agent.coordinator.etag import policy_etag
+from agent.fleet.coordinator.etag import policy_etag
 from agent.runtime.trust import client_context, require_server_id
 
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"

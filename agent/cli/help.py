@@ -58,10 +58,9 @@ GROUPS = {
         "node-plugin": "--conf-dir /etc/cni/net.d",
         "pod": "await --timeout 30s",
     },
-    "Simulate and test": {
-        "simulate": "swim --nodes 100 --scenario crash",
+    "Size your system": {
+        "simulate": "scaling requests.csv",
         "cache-sim": "keys.txt --size 1000,10000",
-        "maelstrom": "run --workload lin-kv --partition",
     },
 }
 EXAMPLES = {name: f"pilotfish {name} {arguments}" for group in GROUPS.values() for name, arguments in group.items()}

@@ -21,8 +21,7 @@ COMMANDS = {
     "doctor": ("agent.cli.commands.doctor", "diagnose an agent and write a support bundle"),
     "monitoring": ("agent.cli.commands.monitoring", "generate Prometheus rules, Grafana dashboards and the runbook"),
     "cache-sim": ("agent.tools.commands.simulate.cache", "replay a key trace through the eviction policies"),
-    "simulate": ("agent.tools.commands.simulate.command", "run protocols in simulated time"),
-    "maelstrom": ("agent.tools.commands.maelstrom", "run a Maelstrom node or workload"),
+    "simulate": ("agent.tools.commands.simulate.scaling", "replay a traffic trace through autoscaling or the forecast"),
     "plugin": ("agent.cli.commands.plugin", "create or list plugins"),
     "config": ("agent.cli.commands.config", "print the JSON schema or the reference"),
 }
@@ -60,7 +59,7 @@ def _run(words: list[str]) -> int:
         print(overview({name: summary for name, (_, summary) in COMMANDS.items()} | {"version": "print the version"}))
         return 0 if words else 2
     if words[0] in ("version", "--version"):
-        from agent.runtime.build import describe, native_parts
+        from agent.framework.build import describe, native_parts
 
         parts = native_parts()
         print(f"{describe()}, native {', '.join(parts)}" if parts else describe())

@@ -2,7 +2,7 @@
 
 import argparse
 
-from agent.coordinator.timeseries.reader import Options
+from agent.fleet.coordinator.timeseries.reader import Options
 
 _MARKS = {"point": ".", "comma": ","}
 

@@ -3,8 +3,8 @@
 Endpoints: a gateway exports its region's endpoints and imports the others', in a few keys per region. Gateways of one region publish
 the same data, and each one's copy is valid while it is alive.
 
-Invalidations: relayed both ways with the origin's sequence numbers (`agent.core.gossip.cross_region`), so receivers detect duplicates and
-gaps.
+Invalidations: relayed both ways with the origin's sequence numbers (`agent.cluster.gossip.cross_region`), so receivers detect duplicates
+and gaps.
 
 Global consensus addresses (`agent.cluster.region_endpoints`): relayed every second.
 """
@@ -19,6 +19,11 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.cluster.config import ClusterDiscovery, ClusterWan
+from agent.cluster.gossip.cross_region import Bridge, BridgedInput, renamed
+from agent.cluster.gossip.facts import EndpointFact, RemoteEndpoints, RemoteRegions, encode
+from agent.cluster.gossip.interfaces import AnnouncedEndpoint
+from agent.cluster.gossip.invalidation import FENCE
+from agent.cluster.gossip.messages import Invalidation
 from agent.cluster.node import ClusterNode
 from agent.cluster.peers import Endpoints
 from agent.cluster.region_endpoints import EndpointRelay
@@ -38,11 +43,6 @@ from agent.cluster.wan_rpc import (
     first_responder,
     not_known,
 )
-from agent.core.gossip.cross_region import Bridge, BridgedInput, renamed
-from agent.core.gossip.facts import EndpointFact, RemoteEndpoints, RemoteRegions, encode
-from agent.core.gossip.interfaces import AnnouncedEndpoint
-from agent.core.gossip.invalidation import FENCE
-from agent.core.gossip.messages import Invalidation
 
 PARTS: Final = 8
 """Gossip keys per region. Endpoints are hashed to one by address, so a change republishes only an eighth of them."""

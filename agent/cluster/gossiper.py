@@ -7,9 +7,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.gossip.core import GossipCore
-from agent.core.gossip.io import Effect, Input, Invalidate, Publish, Wake
-from agent.runtime.driver import TIMER_SLACK_S
+from agent.cluster.gossip.core import GossipCore
+from agent.cluster.gossip.io import Effect, Input, Invalidate, Publish, Wake
+from agent.cluster.transport.driver import TIMER_SLACK_S
 from agent.runtime.log import Logger
 
 WAITING_MAX: Final = 10_000

@@ -9,12 +9,12 @@ from typing import Final
 from msgspec import Struct
 
 from agent import __version__
+from agent.cluster.discovery import parse_place
+from agent.cluster.swim.errors import WireError
+from agent.cluster.swim.messages import Place
+from agent.cluster.swim.serf import decode_tags, encode_tags
 from agent.core import releases
 from agent.core.host_port import host_of, port_of
-from agent.core.swim.errors import WireError
-from agent.core.swim.messages import Place
-from agent.core.swim.serf import decode_tags, encode_tags
-from agent.runtime.discovery import parse_place
 
 GOSSIP_VERSION: Final = "1"
 """Version of our user messages. Members without one, such as Serf agents, take part only in membership."""

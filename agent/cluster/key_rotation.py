@@ -10,10 +10,10 @@ from typing import Final
 from agent.cluster.keys import fingerprint
 from agent.cluster.state import ClusterState
 from agent.cluster.status import KeysChanged
+from agent.cluster.swim.keyring import KeyRingError
+from agent.cluster.swim.messages import DEAD, LEFT
 from agent.cluster.wan_rpc import RegionKeys, WanRpc, remote_name
 from agent.core.security import key_bytes
-from agent.core.swim.keyring import KeyRingError
-from agent.core.swim.messages import DEAD, LEFT
 
 WAIT_S: Final = 5.0
 REMOTE_WAIT_S: Final = 8.0

@@ -9,9 +9,9 @@ from typing import Final
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.status import KeyStatus
+from agent.cluster.swim.keyring import KeyRing
 from agent.cluster.validate import KEYS_MAX
 from agent.core.security import key_bytes
-from agent.core.swim.keyring import KeyRing
 from agent.runtime import atomic_file
 
 FILE_BYTES_MAX: Final = 65_536

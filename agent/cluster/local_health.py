@@ -5,7 +5,7 @@ changes.
 from collections.abc import Callable
 from typing import Final
 
-from agent.runtime.throttle import Throttle
+from agent.cluster.cpu_throttling import Throttle
 
 LEVEL_MAX: Final = 7
 JOIN_BURST: Final = 100

@@ -3,14 +3,14 @@
 import time
 from typing import Final
 
+from agent.cluster.gossip.bloom import may_hold
+from agent.cluster.gossip.facts import HotKeys, HotObjects, Load
 from agent.cluster.state import ClusterState
+from agent.cluster.swim.io import Remove
+from agent.cluster.swim.members import place_of
+from agent.cluster.swim.messages import DEAD, Place
+from agent.cluster.swim.serf import leave_intent
 from agent.cluster.wan_rpc import decode_json
-from agent.core.gossip.bloom import may_hold
-from agent.core.gossip.facts import HotKeys, HotObjects, Load
-from agent.core.swim.io import Remove
-from agent.core.swim.members import place_of
-from agent.core.swim.messages import DEAD, Place
-from agent.core.swim.serf import leave_intent
 
 PING_WAIT_S: Final = 2.0
 

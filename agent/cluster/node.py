@@ -12,8 +12,18 @@ from msgspec.structs import replace
 from agent.cluster import member_queries
 from agent.cluster.config import ClusterConfig
 from agent.cluster.diagnostics import Diagnostics
+from agent.cluster.discovery import Discovery, parse_place
+from agent.cluster.discovery.joiner import Joiner
 from agent.cluster.events import Event, Events
 from agent.cluster.frame import ANSWER, ASK, GOSSIP
+from agent.cluster.gossip import io as gossip
+from agent.cluster.gossip.contexts import decode_context, encode_context
+from agent.cluster.gossip.core import GossipConfig, GossipCore
+from agent.cluster.gossip.cross_region import format_origin, region_of, renamed
+from agent.cluster.gossip.facts import CacheUse, EndpointReports, Health, Load
+from agent.cluster.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
+from agent.cluster.gossip.invalidation import FENCE
+from agent.cluster.gossip.messages import PACKET_BYTES, Invalidation, Stream
 from agent.cluster.gossiper import Gossiper
 from agent.cluster.identity import address_bytes, advertised, decode_profile, encode_profile, own_profile, place_to_bind, version_objection
 from agent.cluster.key_rotation import KeyRotation
@@ -29,34 +39,24 @@ from agent.cluster.sources import sources
 from agent.cluster.state import ClusterState
 from agent.cluster.stats import ClusterStats
 from agent.cluster.status import KeysChanged, NodeSnapshot, Wan
+from agent.cluster.swim import io as swim
+from agent.cluster.swim.config import PRESETS
+from agent.cluster.swim.core import Swim
+from agent.cluster.swim.envelope import Envelope
+from agent.cluster.swim.io import Leave, UpdateMeta
+from agent.cluster.swim.members import place_of
+from agent.cluster.swim.messages import DEAD, NodeState
+from agent.cluster.swim.serf import leave_intent
+from agent.cluster.swim.wire import encoded_size
+from agent.cluster.transport.driver import Driver
+from agent.cluster.transport.sockets import SocketTransport
 from agent.cluster.validate import errors_for_setting
 from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
-from agent.core.gossip import io as gossip
-from agent.core.gossip.contexts import decode_context, encode_context
-from agent.core.gossip.core import GossipConfig, GossipCore
-from agent.core.gossip.cross_region import format_origin, region_of, renamed
-from agent.core.gossip.facts import CacheUse, EndpointReports, Health, Load
-from agent.core.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
-from agent.core.gossip.invalidation import FENCE
-from agent.core.gossip.messages import PACKET_BYTES, Invalidation, Stream
 from agent.core.security import key_bytes
-from agent.core.swim import io as swim
-from agent.core.swim.config import PRESETS
-from agent.core.swim.core import Swim
-from agent.core.swim.envelope import Envelope
-from agent.core.swim.io import Leave, UpdateMeta
-from agent.core.swim.members import place_of
-from agent.core.swim.messages import DEAD, NodeState
-from agent.core.swim.serf import leave_intent
-from agent.core.swim.wire import encoded_size
-from agent.runtime.discovery import Discovery, parse_place
-from agent.runtime.discovery.joiner import Joiner
-from agent.runtime.driver import Driver
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
 from agent.runtime.ticks import next_tick
-from agent.runtime.transport.sockets import SocketTransport
-from agent.runtime.transport.tls import MutualTls, TlsFiles
+from agent.runtime.tls.mutual import MutualTls, TlsFiles
 
 if TYPE_CHECKING:
     from agent.cluster.gateway import Gateway

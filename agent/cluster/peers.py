@@ -9,8 +9,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
-from agent.cluster.identity import Profile
-from agent.core.gossip.facts import (
+from agent.cluster.gossip.facts import (
     CacheSharing,
     CoordinatorEndpoint,
     EndpointFact,
@@ -24,8 +23,9 @@ from agent.core.gossip.facts import (
     RemoteRegions,
     decode,
 )
-from agent.core.gossip.interfaces import AnnouncedEndpoint, ReportedLoad
-from agent.core.gossip.messages import UnreadableError
+from agent.cluster.gossip.interfaces import AnnouncedEndpoint, ReportedLoad
+from agent.cluster.gossip.messages import UnreadableError
+from agent.cluster.identity import Profile
 
 Endpoints = dict[str, tuple[AnnouncedEndpoint, ...]]
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.gossip.damper import Damper
-from agent.core.gossip.facts import CacheUse, HotObjects, RemoteRegions, RoundTrips, encode
-from agent.core.gossip.interfaces import LocalFacts
-from agent.core.gossip.io import Publish
+from agent.cluster.gossip.damper import Damper
+from agent.cluster.gossip.facts import CacheUse, HotObjects, RemoteRegions, RoundTrips, encode
+from agent.cluster.gossip.interfaces import LocalFacts
+from agent.cluster.gossip.io import Publish
 
 HOT_S: Final = 30.0
 """Minimum interval between hot key filters. Each sends up to 1 kB to every member."""

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.gossip.interfaces import PurgeResult
-from agent.core.gossip.io import Effect, Invalidate, Issued, PurgeAnswer
-from agent.core.gossip.messages import Stream
+from agent.cluster.gossip.interfaces import PurgeResult
+from agent.cluster.gossip.io import Effect, Invalidate, Issued, PurgeAnswer
+from agent.cluster.gossip.messages import Stream
 
 WAIT_S_MAX: Final = 60.0
 

@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from agent.cluster.gossip.facts import RegionEndpoint, RegionEndpoints, encode
 from agent.cluster.state import ClusterState
-from agent.core.gossip.facts import RegionEndpoint, RegionEndpoints, encode
 
 REGION_ENDPOINTS_MAX: Final = 8
 """Endpoints relayed per region. The regional leader's is always included."""

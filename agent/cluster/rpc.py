@@ -12,9 +12,9 @@ from typing import Annotated, Any, Final, Protocol
 import msgspec
 from msgspec import Meta, Struct
 
+from agent.cluster.gossip.messages import UNREADABLE
 from agent.core.backoff import Backoff
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.gossip.messages import UNREADABLE
 from agent.runtime.request_table import RequestTable
 from agent.runtime.task_set import TaskSet
 

@@ -2,12 +2,12 @@
 
 from msgspec import Struct
 
+from agent.cluster.gossip.facts import HEALTH_LEVELS, CacheUse, EndpointFact, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
 from agent.cluster.identity import Profile, decode_profile
 from agent.cluster.status import Announcement, GatewayMember, HealthStatus, LoadStatus, MemberDetails
-from agent.core.gossip.facts import HEALTH_LEVELS, CacheUse, EndpointFact, EndpointReports, Fact, Health, HotKeys, Load, RoundTrips
+from agent.cluster.swim.members import place_of
+from agent.cluster.swim.messages import STATE_NAMES, NodeState
 from agent.core.statuses import BreakerState
-from agent.core.swim.members import place_of
-from agent.core.swim.messages import STATE_NAMES, NodeState
 
 BREAKERS: tuple[BreakerState, ...] = ("closed", "open", "half-open")
 

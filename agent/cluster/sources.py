@@ -1,9 +1,9 @@
 """Builds the configured discovery sources, importing each one's dependencies only when it is used."""
 
 from agent.cluster.config import ClusterConfig
-from agent.core.swim.messages import Place
-from agent.runtime.discovery import Source
-from agent.runtime.discovery.sources import AddressFile, DnsHost, StaticSeeds
+from agent.cluster.discovery import Source
+from agent.cluster.discovery.sources import AddressFile, DnsHost, StaticSeeds
+from agent.cluster.swim.messages import Place
 
 
 def sources(config: ClusterConfig, name: str, own: Place) -> list[Source]:
@@ -16,11 +16,11 @@ def sources(config: ClusterConfig, name: str, own: Place) -> list[Source]:
     if discovery.file:
         found.append(AddressFile(discovery.file, discovery.port))
     if discovery.srv:
-        from agent.runtime.discovery.srv import DnsSrv
+        from agent.cluster.discovery.srv import DnsSrv
 
         found.extend(DnsSrv(service) for service in discovery.srv)
     if discovery.mdns:
-        from agent.runtime.discovery.mdns import Mdns
+        from agent.cluster.discovery.mdns import Mdns
 
         found.append(Mdns(config.name, name, own if ":" not in own[0] else None))
     return found

@@ -5,8 +5,12 @@ from collections.abc import Callable
 from typing import Protocol
 
 from agent.cluster.config import ClusterConfig
+from agent.cluster.cpu_throttling import Throttle
+from agent.cluster.discovery import Discovery
+from agent.cluster.discovery.joiner import Joiner
 from agent.cluster.events import Events
 from agent.cluster.frame import FrameCodec
+from agent.cluster.gossip.facts import Fact, RemoteRegions, readable
 from agent.cluster.gossiper import Gossiper
 from agent.cluster.keys import Keys
 from agent.cluster.local_health import LocalHealth
@@ -16,13 +20,9 @@ from agent.cluster.publisher import Publisher
 from agent.cluster.purges import Purges
 from agent.cluster.rpc import MemberRpc
 from agent.cluster.status import GatewayMember
-from agent.core.gossip.facts import Fact, RemoteRegions, readable
-from agent.core.swim.core import Swim
-from agent.runtime.discovery import Discovery
-from agent.runtime.discovery.joiner import Joiner
-from agent.runtime.driver import Driver
+from agent.cluster.swim.core import Swim
+from agent.cluster.transport.driver import Driver
 from agent.runtime.log import Logger
-from agent.runtime.throttle import Throttle
 
 
 class RegionGateway(Protocol):

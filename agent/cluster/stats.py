@@ -1,7 +1,7 @@
 """Collects the cluster's counters for metrics and the admin API."""
 
 from agent.cluster.state import ClusterState
-from agent.core.swim.messages import ALIVE, DEAD, LEFT, STATE_NAMES, SUSPECT
+from agent.cluster.swim.messages import ALIVE, DEAD, LEFT, STATE_NAMES, SUSPECT
 
 
 class ClusterStats:

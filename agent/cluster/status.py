@@ -4,9 +4,9 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from agent.cluster.swim.messages import STATE_NAMES
 from agent.core.schema import choice
 from agent.core.statuses import BreakerState
-from agent.core.swim.messages import STATE_NAMES
 from agent.core.units import Count
 
 MemberState = Annotated[str, choice(STATE_NAMES)]

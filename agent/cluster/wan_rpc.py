@@ -12,12 +12,12 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
+from agent.cluster.gossip.cross_region import inside, renamed
+from agent.cluster.gossip.facts import Load, RemoteRegions
+from agent.cluster.gossip.interfaces import PurgeResult, RegionResult
+from agent.cluster.gossip.messages import Stream
 from agent.cluster.state import ClusterState
 from agent.cluster.status import GatewayMember, Wan
-from agent.core.gossip.cross_region import inside, renamed
-from agent.core.gossip.facts import Load, RemoteRegions
-from agent.core.gossip.interfaces import PurgeResult, RegionResult
-from agent.core.gossip.messages import Stream
 
 ACROSS: Final = "across"
 """The RPC that asks a local gateway to forward a request to all other regions."""

@@ -6,6 +6,7 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from agent.cluster.gossip.facts import VOTER
 from agent.consensus.directory import ObservedMember
 from agent.consensus.group_state import GroupState
 from agent.consensus.host import Host
@@ -14,7 +15,6 @@ from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.modes.switcher import ModeSwitcher
 from agent.consensus.placement import peer_of
 from agent.consensus.replica.log import Members
-from agent.core.gossip.facts import VOTER
 
 WAIT_S: Final = 10.0
 LEADER_S: Final = 5.0

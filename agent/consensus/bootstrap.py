@@ -18,7 +18,7 @@ import time
 from collections.abc import Mapping
 from typing import Final, Literal
 
-from agent.core.gossip.facts import MemberInfo
+from agent.cluster.gossip.facts import MemberInfo
 from agent.core.text import plural
 
 PROMISE_S: Final = 30.0

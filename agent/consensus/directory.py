@@ -4,7 +4,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
-from agent.core.gossip.facts import LEADER, LEARNER, VOTER, MemberInfo
+from agent.cluster.gossip.facts import LEADER, LEARNER, VOTER, MemberInfo
 
 MEMBER_ROLES: Final = (LEARNER, VOTER, LEADER)
 

@@ -5,11 +5,11 @@ import time
 from msgspec.structs import replace
 
 from agent import __version__
+from agent.cluster.gossip.facts import CoordinatorEndpoint, MemberInfo, RegionEndpoint, RegionEndpoints, encode
 from agent.cluster.node import ClusterNode
 from agent.cluster.region_endpoints import EndpointsByRegion, place_in
+from agent.cluster.swim.messages import DEAD, STATE_NAMES, Place
 from agent.consensus.directory import ObservedMember
-from agent.core.gossip.facts import CoordinatorEndpoint, MemberInfo, RegionEndpoint, RegionEndpoints, encode
-from agent.core.swim.messages import DEAD, STATE_NAMES, Place
 
 
 class GossipDirectory:

@@ -4,6 +4,8 @@ from collections.abc import Callable
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING
 
+from agent.cluster.gossip.facts import LEADER, VOTER, GroupHealth
+from agent.cluster.swim.messages import Place
 from agent.consensus import messages
 from agent.consensus.config import ConsensusConfig
 from agent.consensus.detours import Detours
@@ -16,14 +18,12 @@ from agent.consensus.messaging import Messenger
 from agent.consensus.modes.core import messages as wire
 from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.replica_link import ReplicaLink
-from agent.core.gossip.facts import LEADER, VOTER, GroupHealth
-from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 
 class GroupState:

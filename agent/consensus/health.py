@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from agent.cluster.gossip.facts import GroupHealth, ImpairedMember
 from agent.consensus.machine.machine import Machine
 from agent.consensus.replica.log import Members
-from agent.core.gossip.facts import GroupHealth, ImpairedMember
 
 DOWN: Final = "down"
 READ_ONLY: Final = "read_only"

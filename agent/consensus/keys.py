@@ -14,9 +14,9 @@ from typing import Final
 from agent.consensus.member_state import MemberStateError
 from agent.consensus.modes.core.epoch import KEY_BYTES, EpochState
 from agent.consensus.modes.core.signing import Keys
+from agent.consensus.signatures import Ed25519Keys, new_key
 from agent.runtime import atomic_file
 from agent.runtime.log import Logger
-from agent.runtime.signatures import Ed25519Keys, new_key
 
 FILE: Final = "member.key"
 _FS_GROUP_MODE: Final = 0o660

@@ -30,11 +30,11 @@ from agent.consensus.pbft.requests import COMMAND_BYTES
 from agent.consensus.raft.config import RaftConfig
 from agent.consensus.replica.io import Storage, Stored
 from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
+from agent.consensus.signatures import new_key
 from agent.consensus.snapshots import Snapshots
 from agent.consensus.wal.core.opening import InitialLog
 from agent.consensus.wal.interfaces import LogStore
 from agent.runtime.log import Logger
-from agent.runtime.signatures import new_key
 
 COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
 """Fits a 1 MiB value with its key, conditions and envelope."""

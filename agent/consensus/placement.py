@@ -12,9 +12,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.cluster.gossip.facts import LEARNER, VOTER
 from agent.consensus.directory import ObservedMember
 from agent.consensus.replica.log import Members, Peer
-from agent.core.gossip.facts import LEARNER, VOTER
 
 LEARNERS_MAX: Final = 64
 """Limit on non-voting replicas. Further agents use remote reads."""

@@ -2,12 +2,12 @@
 
 from typing import Final
 
+from agent.cluster.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES, GroupHealth
 from agent.consensus.group_state import GroupState
 from agent.consensus.health import Follower
 from agent.consensus.lifecycle import Membership
 from agent.consensus.replica.log import Members
 from agent.consensus.status import GroupHealthStatus, LocalState, MemberStatus, PendingRole
-from agent.core.gossip.facts import ABSENT, CLIENT, MEMBER_ROLES, GroupHealth
 
 SILENT_ELECTIONS: Final = 3
 """Election timeouts without a message, after which a follower counts as down."""

@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from agent.cluster.gossip.facts import MEMBER_ROLES
+from agent.cluster.swim.messages import Place
 from agent.consensus import messages, report
 from agent.consensus.admin_commands import AdminCommands
 from agent.consensus.advertiser import Advertiser
@@ -35,13 +37,11 @@ from agent.consensus.replica_link import Demand
 from agent.consensus.status import GroupStatus
 from agent.consensus.wal.core.errors import WalCorrupt
 from agent.consensus.wal.folder import WalInUse
-from agent.core.gossip.facts import MEMBER_ROLES
-from agent.core.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 POLL_S: Final = 0.25
 SLOW_S: Final = 0.05

@@ -2,8 +2,8 @@
 
 from typing import Annotated, Final, Literal, TypedDict
 
+from agent.cluster.gossip.facts import MEMBER_ROLES
 from agent.consensus.modes.core.epoch import NAMES
-from agent.core.gossip.facts import MEMBER_ROLES
 from agent.core.schema import choice
 from agent.core.statuses import PeerLinkStatus
 from agent.core.units import Count

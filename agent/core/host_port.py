@@ -1,4 +1,4 @@
-"""Splits and joins ``host:port`` and ``[IPv6]:port``. `agent.framework.addresses` validates configured addresses on top of this."""
+"""Splits and joins ``host:port`` and ``[IPv6]:port``. `agent.proxy.addresses` validates configured addresses on top of this."""
 
 _WILDCARDS = ("0.0.0.0", "::")
 

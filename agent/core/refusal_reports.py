@@ -1,4 +1,4 @@
-"""What an agent can report to its pod's firewall rules (`agent.injector.refusal_rules`), by sending a datagram that they drop."""
+"""What an agent can report to its pod's firewall rules (`agent.fleet.injector.refusal_rules`), by sending a datagram that they drop."""
 
 from enum import IntEnum
 

@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from agent.core.objects.config import DataType
+from agent.cache.objects.core.config import DataType
 from agent.core.units import Count
 
 BreakerState = Literal["closed", "open", "half-open"]

@@ -1,6 +1,6 @@
 """The token bucket behind the agent's rate limits.
 
-The proxy's limits (`agent.core.routing.ratelimit`) repeat this arithmetic in compiled code, to save calls on the request path.
+The proxy's limits (`agent.proxy.routing.ratelimit`) repeat this arithmetic in compiled code, to save calls on the request path.
 """
 
 

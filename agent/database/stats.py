@@ -3,7 +3,7 @@
 from time import monotonic
 from typing import Final
 
-from agent.core.hot.spacesaving import SpaceSaving
+from agent.core.spacesaving import SpaceSaving
 from agent.database.sql.hashing import UUID
 from agent.database.sql.plan import Arguments, StatementPlan
 

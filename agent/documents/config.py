@@ -6,7 +6,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from agent.core.units import Duration, Positive, Size
-from agent.runtime.destinations.config import Destination
+from agent.documents.destinations.config import Destination
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
 LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")

@@ -1,4 +1,4 @@
-"""What the store must ask when it is one of several cells. `agent.cells` answers. Without cells, nothing here runs."""
+"""What the store must ask when it is one of several cells. `agent.roleplay.cells` answers. Without cells, nothing here runs."""
 
 from collections.abc import Callable
 from typing import Any, Final, Protocol

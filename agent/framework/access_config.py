@@ -4,10 +4,10 @@ from typing import Literal
 
 from msgspec import Struct
 
-from agent.coordinator.config import CoordinatorTls, CoordinatorToken
 from agent.core.access import Operation, Resource
 from agent.core.units import Address
-from agent.runtime.destinations.config import Destination
+from agent.documents.destinations.config import Destination
+from agent.fleet.coordinator.config import CoordinatorTls, CoordinatorToken
 
 
 class AccessGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

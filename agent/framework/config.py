@@ -4,31 +4,31 @@ from typing import Literal
 
 from msgspec import Struct
 
-from agent.cells.config import CellsConfig
-from agent.chat.completions_config import CompletionsConfig
-from agent.chat.config import ChatConfig
+from agent.cache.http.config import CacheStore
+from agent.cache.objects.core.config import ObjectsConfig
+from agent.cache.redis.config import TiersConfig
 from agent.cluster.config import ClusterConfig
+from agent.cluster.network.config import NetworkConfig
 from agent.consensus.config import ConsensusConfig
-from agent.control.config import ControlConfig
-from agent.coordinator.config import CoordinatorConfig
-from agent.coordinator.failure.config import InsightsConfig
-from agent.core.cache.config import CacheStore
-from agent.core.discovery.config import ServiceDiscovery
-from agent.core.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
 from agent.core.identity.config import IdentityConfig
-from agent.core.objects.config import ObjectsConfig
-from agent.core.routing.config import Service
 from agent.database.config import DatabaseConfig
 from agent.documents.config import DocumentsConfig
+from agent.fleet.control.config import ControlConfig
+from agent.fleet.coordinator.config import CoordinatorConfig
+from agent.fleet.coordinator.failure.config import InsightsConfig
+from agent.fleet.discovery.config import ServiceDiscovery
+from agent.fleet.injector.config import InjectorConfig
 from agent.framework.access_config import AccessConfig
-from agent.injector.config import InjectorConfig
-from agent.network.config import NetworkConfig
 from agent.proxy.config import AccessLog, Announcement, Egress, Listen, PluginConfig
-from agent.rooms.config import RoomsConfig
+from agent.proxy.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
+from agent.proxy.otlp.config import TracingConfig
+from agent.proxy.routing.config import Service
+from agent.roleplay.cells.config import CellsConfig
+from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.config import ChatConfig
+from agent.roleplay.rooms.config import RoomsConfig
+from agent.roleplay.scenes.config import ScenesConfig
 from agent.runtime.api.config import ApiConfig
-from agent.runtime.otlp.config import TracingConfig
-from agent.runtime.redis.config import TiersConfig
-from agent.scenes.config import ScenesConfig
 
 
 class AgentIdentity(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

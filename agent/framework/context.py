@@ -9,25 +9,25 @@ from time import time
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NotRequired, Protocol, TypedDict, cast
 from urllib.parse import urlsplit
 
-from agent.core.cache.store import CacheStore
-from agent.core.control.health import PerformanceTargets
-from agent.core.discovery.messages import DeclaredShards
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
-from agent.core.routing.endpoint import EndpointSpec
-from agent.core.routing.table import RouteTable
+from agent.cache.http.store import CacheStore
 from agent.core.schema import choice
 from agent.core.units import Count
+from agent.fleet.control.core.health import PerformanceTargets
+from agent.fleet.discovery.messages import DeclaredShards
 from agent.framework.config import Settings
+from agent.framework.memory_pressure import MemoryPressure
 from agent.framework.spec import FeatureSpec, ServiceKey
 from agent.proxy.datapath import DataPath
 from agent.proxy.listener_context import ListenerContext
 from agent.proxy.plugins.host import PluginHost
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.endpoint import EndpointSpec
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.upstream.sources import Sources
 from agent.runtime.garbage_collection import Collector
 from agent.runtime.log import Logger
-from agent.runtime.memory_pressure import MemoryPressure
 from agent.runtime.timer_wheel import TimerWheel
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from aiohttp.typedefs import Middleware
 
-    from agent.core.gossip.interfaces import PurgeResult
+    from agent.cluster.gossip.interfaces import PurgeResult
 
 
 RELOAD_RESULTS: Final = ("ok", "unchanged", "refused", "invalid", "failed")

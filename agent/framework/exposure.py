@@ -6,8 +6,8 @@ from ipaddress import ip_address
 from typing import cast
 
 from agent.core.host_port import host_of, port_of
-from agent.core.identity.callers import injected_callers
-from agent.core.ports import in_ranges
+from agent.fleet.identity.callers import injected_callers
+from agent.fleet.ports import in_ranges
 from agent.framework.config import Settings
 from agent.framework.spec import FeatureSpec, enabled_specs
 

@@ -1,7 +1,7 @@
 """A file of shared keys that is read again when it changes."""
 
 from agent.cluster.keys import read_file
-from agent.runtime.transport.cert_reload import ReloadingFiles
+from agent.runtime.tls.cert_reload import ReloadingFiles
 
 
 class KeyringFile(ReloadingFiles):

@@ -90,7 +90,7 @@ class FeatureSpec(NamedTuple):
     commands: Mapping[str, tuple[str, str]] = MappingProxyType({})
     """Subcommand to (module, summary). The module has `add_arguments(parser)` and `run(args)`."""
     coordinator_parts: tuple[str, ...] = ()
-    """`agent.coordinator.part.Part` subclasses. Every coordinator runs them, whether or not its own agent enables the feature."""
+    """`agent.fleet.coordinator.part.Part` subclasses. Every coordinator runs them, whether or not its own agent enables the feature."""
 
 
 def resolve(reference: str) -> Any:

@@ -7,7 +7,7 @@ from agent.core.security import StreamSecurity, key_bytes
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 
 def secured(config: StreamSecurity, node: ClusterNode | None) -> tuple[Callable[[], tuple[bytes, ...]], MutualTls | None]:
@@ -23,7 +23,7 @@ def secured(config: StreamSecurity, node: ClusterNode | None) -> tuple[Callable[
         if tls is None:
             return lambda: node.keys.ring.keys if node.keys.ring is not None else (), None
     if tls is not None:
-        from agent.runtime.transport.tls import MutualTls, TlsFiles
+        from agent.runtime.tls.mutual import MutualTls, TlsFiles
 
         return tuple, MutualTls(TlsFiles(tls.certificate, tls.key, tls.authorities), tls.trust_domain, tls.paths)
     keys = tuple(key_bytes(text) for text in config.keys)

@@ -14,13 +14,13 @@ from agent.core.http import fields as _f
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.http.parameters import cookie_value, query_value
-from agent.core.http.spellings import Spellings
-from agent.core.path_patterns import covers_path, matches_path, resolved_path
-from agent.core.routing.match import plain_path
-from agent.core.routing.table import RouteTarget
 from agent.core.units import Count, Duration, Positive, Share, Size
 from agent.hooks.events import Event
 from agent.hooks.metrics import DEFAULT_BUCKETS, Counter, Gauge, Histogram
+from agent.proxy.http.spellings import Spellings
+from agent.proxy.routing.match import plain_path
+from agent.proxy.routing.path_patterns import covers_path, matches_path, resolved_path
+from agent.proxy.routing.table import RouteTarget
 
 __all__ = [
     "HOOKS",

@@ -2,9 +2,9 @@
 
 from msgspec import Struct
 
-from agent.coordinator.scaling.core.forecast import Seasonal
-from agent.coordinator.scaling.core.learned_forecast import LearnedForecast, forecast_model
 from agent.core.models.lifecycle import Lifecycle
+from agent.fleet.coordinator.scaling.core.forecast import Seasonal
+from agent.fleet.coordinator.scaling.core.learned_forecast import LearnedForecast, forecast_model
 from agent.ml.offline import advance
 
 REVIEW_MINUTES = 10

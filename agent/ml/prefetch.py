@@ -14,9 +14,9 @@ from typing import Any, Final
 
 import msgspec
 
+from agent.cache.prefetch.cost_model import Budget, Price
+from agent.cache.prefetch.samples import FEATURES, loss
 from agent.core.models.forest import Forest
-from agent.core.prefetch.cost_model import Budget, Price
-from agent.core.prefetch.samples import FEATURES, loss
 from agent.ml.dependencies import missing
 from agent.ml.export import flat
 from agent.ml.training import Rows, calibrated_loss, divided, watch

@@ -16,9 +16,9 @@ from zlib import crc32
 
 import msgspec
 
+from agent.cache.prefetch.samples import Calibration, loss
 from agent.cli import http_client
 from agent.core.models.forest import Forest
-from agent.core.prefetch.samples import Calibration, loss
 
 Rows = list[tuple[tuple[float, ...], bool]]
 Train = Callable[[Rows], Forest]

@@ -61,4 +61,4 @@ def link_nghttp2(path: str, error_type: type[Exception], unindexed_type: type, /
     """Find libnghttp2 in the ngh2 extension at this path. Raises OSError."""
 
 Http2Engine: type
-"""Has the interface of `agent.runtime.http2.engine.PortableEngine`."""
+"""Has the interface of `agent.proxy.http2.engine.PortableEngine`."""

@@ -1,4 +1,4 @@
-/* A binding of libnghttp2 with the interface of agent/runtime/http2/engine.py.
+/* A binding of libnghttp2 with the interface of agent/proxy/http2/engine.py.
  *
  * It copies a body once in each direction, reports all of a read's DATA frames for a stream as one event, and reuses the objects of
  * repeated fields. Callbacks only collect events and output, so no Python code runs inside the library.

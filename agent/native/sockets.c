@@ -1,7 +1,7 @@
 /* Reads busy sockets in batches, and sends each batch's small writes together at its end.
  *
  * The event loop's transport still owns the descriptor. It gets every byte that the kernel does not take at once, so queueing and
- * backpressure are its own. agent/runtime/batched_socket.py decides when a socket is attached to the poller.
+ * backpressure are its own. agent/proxy/batched_socket.py decides when a socket is attached to the poller.
  */
 #include "native.h"
 

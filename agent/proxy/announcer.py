@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
-from agent.core.routing.endpoint import EndpointSpec
 from agent.proxy.config import Announcement
+from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.upstream.health import JITTER, Streak, probe
 
 EAGER_S = 0.5

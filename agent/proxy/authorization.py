@@ -4,9 +4,9 @@ from typing import Final
 
 from agent.core.http.fields import IDENTITY_CHECKED, Field, parse_line
 from agent.core.http.head import RequestHead
-from agent.core.http.spellings import Spellings
 from agent.core.identity.config import AuthorizationRule, IdentityConfig
 from agent.core.identity.policy import ANONYMOUS, allows_everything, allows_request, rules_for
+from agent.proxy.http.spellings import Spellings
 from agent.proxy.telemetry.inbound import SELF, CallerCounters, InboundCounters
 from agent.runtime.log import Logger
 

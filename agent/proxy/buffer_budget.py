@@ -7,8 +7,8 @@ pieces instead and flow control holds back the rest. No client is disconnected o
 from collections.abc import Callable
 from typing import Any, Final
 
-from agent.core.http.flow_control import WindowBudget
-from agent.runtime.batched_socket import loop_transport
+from agent.proxy.batched_socket import loop_transport
+from agent.proxy.http.flow_control import WindowBudget
 from agent.runtime.tls.transport import TlsTransport
 
 SMALL_READ_BYTES: Final = 16_384

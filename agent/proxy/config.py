@@ -4,8 +4,8 @@ from typing import Any, Literal
 
 from msgspec import Struct
 
-from agent.core.routing.config import HealthCheck, TrafficPolicy
 from agent.core.units import Address, Duration, Positive, Share
+from agent.proxy.routing.config import HealthCheck, TrafficPolicy
 
 
 class ListenerTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

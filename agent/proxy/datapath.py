@@ -12,28 +12,29 @@ from itertools import islice
 from time import perf_counter, time
 from typing import Any, Final
 
-from agent.core.cache.config import CachePolicy
-from agent.core.cache.store import CacheStore
-from agent.core.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, WhyConfig
+from agent.cache.http.config import CachePolicy
+from agent.cache.http.store import CacheStore
+from agent.core.breaker import CircuitBreaker
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.breaker import CircuitBreaker
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Retries
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.predictive.cluster import PredictiveCluster
-from agent.core.routing.stall import StallDetector
-from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.cache.own_credentials import own_key_suffix
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
+from agent.proxy.http.config import ClientTimeouts, HeaderPolicy, HttpLimits, WhyConfig
 from agent.proxy.inference.core.credentials import Sharing, inherited_edits, secret_names
 from agent.proxy.interfaces import LookupObserver, OpenConnection, PassthroughPolicies, RequestLog, SharedCache, SharedLimits
 from agent.proxy.mux.pool import MuxPool
 from agent.proxy.overload import OverloadGuard
+from agent.proxy.paused_sockets import PausedSockets
 from agent.proxy.plugins.host import PluginHost
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Retries
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.routing.stall import StallDetector
+from agent.proxy.routing.table import RouteTable, RouteTarget
 from agent.proxy.shards.shard_set import OWNERS, ShardUse
 from agent.proxy.sink import ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
@@ -43,7 +44,6 @@ from agent.proxy.telemetry.tracer import Tracer
 from agent.proxy.upstream.dialer import Connector, Destination
 from agent.proxy.upstream.held_requests import HeldRequests
 from agent.proxy.upstream.pool import Pool, PoolLimits
-from agent.runtime.paused_sockets import PausedSockets
 from agent.runtime.timer_wheel import TimerWheel
 
 SET_BACK_S: Final = 1.0

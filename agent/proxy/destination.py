@@ -10,18 +10,18 @@ from typing import Final
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.core.placement.slots import SLOTS
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import hash_of
-from agent.core.routing.keys import hash_source
-from agent.core.routing.ratelimit import Limiter
-from agent.core.routing.shift import BY_SHARD
-from agent.core.routing.table import Answer, RouteTarget
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.inference.core import credentials
 from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import RequiredPluginFault, Rewritten
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import hash_of
+from agent.proxy.routing.keys import hash_source
+from agent.proxy.routing.ratelimit import Limiter
+from agent.proxy.routing.shift import BY_SHARD
+from agent.proxy.routing.table import Answer, RouteTarget
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry.request_record import RequestRecord

@@ -4,15 +4,13 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final
 
-from agent.core.cache import cache_status
-from agent.core.cache.entry import Entry
-from agent.core.control.tally import MISSED, Tally
+from agent.cache.http import cache_status
+from agent.cache.http.entry import Entry
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
-from agent.core.http.cors import preflight_response
 from agent.core.http.fields import Field
 from agent.core.http.head import LENGTH, NO_BODY, RequestHead, ResponseHead
-from agent.core.http.probes import is_probe
+from agent.core.tally import MISSED, Tally
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import without_identity
 from agent.proxy.body_tap import BodyTap
@@ -20,6 +18,8 @@ from agent.proxy.cache.cache_writer import CacheWriter, cache_writer_for
 from agent.proxy.cache.effects import after_pass, after_response
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, take_limits
+from agent.proxy.http.cors import preflight_response
+from agent.proxy.http.probes import is_probe
 from agent.proxy.interfaces import BodyObserver, ExchangeWaiter, TunnelFilter
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream, NullTransport, Reply
@@ -139,7 +139,7 @@ class Exchange(Reply):
         self.counted = False
         self.is_probe = False
         self.key_group = -1
-        """Set while a rollout counts the service's requests (`agent.core.control.tally`)."""
+        """Set while a rollout counts the service's requests (`agent.core.tally`)."""
         self.upstream = ""
         self.rewritten: tuple[bytes, bytes] | None = None
         """The upstream target and authority, if a rule rewrote them."""

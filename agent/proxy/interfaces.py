@@ -7,14 +7,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from agent.core.cache.entry import Entry
-from agent.core.http.config import HttpLimits
+from agent.cache.http.entry import Entry
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import TrafficPolicy
-from agent.core.routing.ratelimit import Hold, Limiter
 from agent.proxy.config import AccessLog
+from agent.proxy.http.config import HttpLimits
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import TrafficPolicy
+from agent.proxy.routing.ratelimit import Hold, Limiter
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.counters import ListenerCounters
 from agent.proxy.upstream.pool import Pool

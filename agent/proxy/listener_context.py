@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.routing.table import RouteTable, RouteTarget
 from agent.proxy.authorization import Authorizer
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.routing.table import RouteTable, RouteTarget
 from agent.proxy.telemetry.counters import ListenerCounters
 
 EGRESS: Final = 0

@@ -6,19 +6,19 @@ from typing import Any, Final
 
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, make_field
-from agent.core.http.forwarding import request_prefix
-from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
-from agent.core.routing.config import RouteMirror
-from agent.core.routing.ratelimit import NO_HOLD, Limiter
 from agent.proxy import flags
 from agent.proxy.body_tap import BodyTap
 from agent.proxy.datapath import DataPath
 from agent.proxy.destination import Destination, Origin, take_limits
 from agent.proxy.exchange import Exchange
+from agent.proxy.http.forwarding import request_prefix
+from agent.proxy.http.grpc import is_grpc
 from agent.proxy.inference.core.text_size import BYTES_PER_TOKEN, text_size
 from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.plugins.changes import Decision
+from agent.proxy.routing.config import RouteMirror
+from agent.proxy.routing.ratelimit import NO_HOLD, Limiter
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.forward import Forward
 from agent.proxy.upstream.private_pools import PrivatePools, authenticates_connection

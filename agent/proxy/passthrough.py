@@ -5,12 +5,12 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service, TrafficPolicy
-from agent.core.routing.endpoint import EndpointSpec
-from agent.core.routing.table import RouteTable
 from agent.proxy.callers import is_local
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service, TrafficPolicy
+from agent.proxy.routing.endpoint import EndpointSpec
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.telemetry.counters import INBOUND
 from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.dialer import Dialer

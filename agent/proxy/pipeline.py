@@ -7,24 +7,19 @@ memoizes on the head.
 from functools import partial
 from typing import Any, Final
 
-from agent.core.cache.rules import may_lookup, primary_key, site_key_suffix
-from agent.core.control.tally import GROUPS, KEYLESS
+from agent.cache.http.rules import may_lookup, primary_key, site_key_suffix
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
-from agent.core.http.forwarding import has_passed_more_than
 from agent.core.http.head import KEEP_ALIVE_ONLY, RequestHead, read_port
 from agent.core.placement.slots import SLOTS
-from agent.core.routing.deadline import deadline_of
-from agent.core.routing.endpoint import hash_of
-from agent.core.routing.keys import hash_source
-from agent.core.routing.state_ids import query_session_of
-from agent.core.routing.table import RouteTable, RouteTarget
+from agent.core.tally import GROUPS, KEYLESS
 from agent.proxy import flags
 from agent.proxy.cache.lookup import Lookup, start_forward
 from agent.proxy.callers import caller_of, first_destination, is_from_pod, is_local
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, keyed_draw, take_limits
 from agent.proxy.exchange import Exchange, OtherVersion
+from agent.proxy.http.forwarding import has_passed_more_than
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.mirror import copy_request
 from agent.proxy.plugins.body_checks import BodyChecks
@@ -34,6 +29,11 @@ from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.plugins.request_run import AwaitedHooks, EndHooks
 from agent.proxy.plugins.response_filter import FilteredResponse
 from agent.proxy.reply import Downstream
+from agent.proxy.routing.deadline import deadline_of
+from agent.proxy.routing.endpoint import hash_of
+from agent.proxy.routing.keys import hash_source
+from agent.proxy.routing.state_ids import query_session_of
+from agent.proxy.routing.table import RouteTable, RouteTarget
 from agent.proxy.shards.ownership import refuse_unless_owner
 from agent.proxy.shards.relay import take_over_client, try_defer, try_relay_on_arrival
 from agent.proxy.sink import Failure

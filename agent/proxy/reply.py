@@ -4,16 +4,16 @@ from typing import Any, Final
 
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK, encode_chunk
-from agent.core.http.cors import belongs_in_preflight, cors_fields
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
-from agent.core.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.core.http.undelivered import HEADER as UNDELIVERED_HEADER
 from agent.core.http.undelivered import connection_tag
 from agent.proxy import error_responses, flags
 from agent.proxy.authorization import Peer
 from agent.proxy.datapath import RoutePolicy
+from agent.proxy.http.cors import belongs_in_preflight, cors_fields
+from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.http.forwarding import FRAME_CHUNKED, FRAME_CLOSE, FRAME_LENGTH, FRAME_NONE, forward_response_head
 from agent.proxy.inference.core.text_events import TextParser
 from agent.proxy.interfaces import BodyFilter
 from agent.proxy.listener_context import INGRESS, KIND_NAMES, ListenerContext, RequestPlan

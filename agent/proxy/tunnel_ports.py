@@ -1,9 +1,9 @@
 """Whether a request to a claimed host is meant for the service or for another port of that host."""
 
 from agent.core.host_port import host_and_port
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
-from agent.core.routing.table import RouteTable, RouteTarget
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.table import RouteTable, RouteTarget
 
 
 def is_other_port(authority: str, target: RouteTarget, table: RouteTable, clusters: dict[str, Cluster], *, is_tunnel: bool = True) -> bool:

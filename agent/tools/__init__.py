@@ -1,1 +1,1 @@
-"""Programs that exercise the agent and are no part of it: simulators, Maelstrom workloads and the demos."""
+"""Programs that exercise the agent and are no part of it: sizing simulations and the demos."""

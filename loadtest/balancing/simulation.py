@@ -11,13 +11,13 @@ import msgspec
 
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.models.spec import Sample
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import Service
-from agent.core.routing.endpoint import OK, EndpointSpec
-from agent.core.routing.predictive.cluster import PredictiveCluster, make_cluster
-from agent.core.routing.predictive.estimator import TOLERANCE, Prediction
 from agent.features.routing.model import BALANCING_MODEL, sample, score
 from agent.ml.offline import advance
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.endpoint import OK, EndpointSpec
+from agent.proxy.routing.predictive.cluster import PredictiveCluster, make_cluster
+from agent.proxy.routing.predictive.estimator import TOLERANCE, Prediction
 from loadtest.balancing.workload import AGENTS, BYTES_PER_TOKEN, WARM_UP, Backend, Request
 
 

@@ -24,8 +24,8 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from agent.core.cache.eviction import Node
-from agent.core.cache.eviction.miss_cost import weighted_cost
+from agent.cache.eviction import Node
+from agent.cache.eviction.miss_cost import weighted_cost
 from agent.tools.commands.simulate.cache import belady, mixed, read_trace, replay
 from agent.tools.commands.simulate.reference_policies import make
 from loadtest.harness.builds import ROOT, build

@@ -14,10 +14,10 @@ import psutil
 import redis.asyncio as redis_py
 import uvloop
 
-from agent.core.objects.version import encode, first
-from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.interfaces import Key
-from agent.runtime.redis.tier import RedisTier
+from agent.cache.objects.core.version import encode, first
+from agent.cache.redis.config import TierConfig
+from agent.cache.redis.interfaces import Key
+from agent.cache.redis.tier import RedisTier
 from tests.harness.redis.servers import RedisServer
 
 KEYS = 200

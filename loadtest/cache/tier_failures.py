@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 
 import uvloop
 
-from agent.core.rediscluster.slots import key_slot
-from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.tier import RedisTier
+from agent.cache.redis.cluster.slots import key_slot
+from agent.cache.redis.config import TierConfig
+from agent.cache.redis.tier import RedisTier
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.redis.servers import GROUP, NODE_TIMEOUT_MS, RedisCluster, RedisSentinel, RedisServer
 from tests.harness.redis.tier_load import Load

@@ -15,11 +15,11 @@ from statistics import median, quantiles
 
 import psutil
 
-from agent.cells.directory import records
 from agent.documents.keys import PREFIXES
 from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.storage.batches import name_hash
 from agent.documents.storage.postgres import NAMESPACE
+from agent.roleplay.cells.directory import records
 from loadtest.cells.fleet import CellFleet
 from loadtest.documents.fleet import Client
 from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds

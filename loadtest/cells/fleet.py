@@ -6,7 +6,7 @@ from typing import Any
 
 from loadtest.documents.fleet import database_server
 from loadtest.harness.processes import cpu_s
-from tests.compat.builds import Agent, Build
+from tests.across.compat.builds import Agent, Build
 from tests.harness.documents.cells import Cells
 
 

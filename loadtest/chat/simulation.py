@@ -6,12 +6,12 @@ from heapq import heappop, heappush
 from itertools import count
 from random import Random
 
-from agent.core.routing.endpoint import OK
-from agent.core.routing.predictive.cluster import PredictiveCluster
-from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy.inference.core.placement import Placement, Placer
 from agent.proxy.inference.core.prompt import read_prompt
 from agent.proxy.inference.core.server_load import ServerLoad
+from agent.proxy.routing.endpoint import OK
+from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.routing.predictive.estimator import Prediction
 from loadtest.balancing.simulation import cluster_of
 from loadtest.chat.engine import Engine, Job
 from loadtest.chat.replay import SIDECARS, Result

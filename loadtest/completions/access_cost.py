@@ -24,7 +24,7 @@ from loadtest.cost.systems import OneRegion
 from loadtest.documents.fleet import database_server
 from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds
 from loadtest.users.crowd import REPLY_TOKENS
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.members import GuardedRegions
 
 SIDECAR = "eu-game-client"

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable
 from functools import partial
 from typing import NamedTuple
 
-from agent.chat.search.word_cache import UNSTORED_MESSAGES_MAX
+from agent.roleplay.chat.search.word_cache import UNSTORED_MESSAGES_MAX
 from loadtest.completions.chat_client import ChatClient
 from loadtest.completions.texts import Texts
 from loadtest.cost.systems import OneRegion

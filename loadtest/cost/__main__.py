@@ -25,7 +25,7 @@ from loadtest.documents.fleet import SENTENCE
 from loadtest.harness.processes import files_allowed
 from loadtest.users.builds import current_build
 from loadtest.users.deliveries import Delivered
-from tests.compat.builds import CURRENT, Build
+from tests.across.compat.builds import CURRENT, Build
 
 Load = Callable[[Workload, float], Awaitable[int]]
 ROOMS = 300

@@ -21,7 +21,7 @@ from loadtest.users.deliveries import Deliveries
 from loadtest.users.readers import LiveReader, Participant, Reader
 from loadtest.users.rig import BROWSER_PORT, OWNERS, UserFleet
 from pilotfish import AsyncSidecar
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.redis.servers import RedisServer
 

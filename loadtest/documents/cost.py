@@ -23,7 +23,7 @@ from loadtest.harness.processes import cpu_s
 from loadtest.users.builds import add_build_options, chosen_builds
 from loadtest.users.rig import UserFleet
 from pilotfish import AsyncSidecar, Sidecar
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.postgres.server import PostgresServer
 
 PUT_FIELDS = (200, 2000)

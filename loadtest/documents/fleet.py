@@ -10,7 +10,7 @@ import psutil
 
 from loadtest.harness.builds import RELEASE, installed_release
 from loadtest.harness.processes import cpu_s
-from tests.compat.builds import CURRENT, Agent, Build
+from tests.across.compat.builds import CURRENT, Agent, Build
 from tests.harness.documents.regions import DocumentRegions
 from tests.harness.postgres.server import PostgresServer
 

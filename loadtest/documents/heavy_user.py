@@ -17,7 +17,7 @@ import msgspec
 from loadtest.documents.fleet import SENTENCE, Client, Fleet, database_server
 from loadtest.documents.personas import cost_ms
 from loadtest.users.builds import current_build
-from tests.compat.builds import CURRENT
+from tests.across.compat.builds import CURRENT
 
 MESSAGES = 100_000
 CHATS = 2000

@@ -23,7 +23,7 @@ from loadtest.documents.fleet import SENTENCE, Client, database_server
 from loadtest.harness.processes import files_allowed
 from loadtest.users.builds import add_build_options, chosen_builds
 from loadtest.users.rig import DISTANCE_S, REGIONS, DistantRegions
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.documents.regions import region_of
 
 USERS = 1000

@@ -12,7 +12,7 @@ from random import Random
 
 from loadtest.documents.fleet import SENTENCE, Client, Fleet, database_server, versions
 from loadtest.harness.processes import cpu_s, memory
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 
 BASE = 100
 RATIO_MAX = 2.0

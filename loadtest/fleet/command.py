@@ -19,12 +19,12 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser.add_argument("--silent-owners", choices=("replace", "keep"), default="replace", help="policy of the exclusive shards (replace)")
     parser.add_argument("--sweep", type=int, metavar="MOST", help="instead: from 1 agent to so many, or as many as memory holds")
     parser.set_defaults(run=run)
-    model = commands.add_parser("fleet-model", help="measure what `pilotfish simulate fleet` assumes, and compare what it predicts")
+    model = commands.add_parser("fleet-model", help="measure what `python -m tests.simulators fleet` assumes, and compare what it predicts")
     model.add_argument("--agents", type=int, default=8, help="(8)")
     model.add_argument("--users", type=int, default=40, help="(40)")
     model.add_argument("--think", type=float, default=0.5, help="seconds between two requests of a user (0.5)")
     model.add_argument("--seconds", type=float, default=36.0, help="of the run that is predicted (36)")
-    model.add_argument("--out", type=Path, help="write what was measured into this file, for `pilotfish simulate fleet --assumed`")
+    model.add_argument("--out", type=Path, help="write what was measured into this file, for `python -m tests.simulators fleet --assumed`")
     model.set_defaults(run=run_model)
 
 

@@ -1,4 +1,4 @@
-"""Calibrates `pilotfish simulate fleet` on a small real fleet, then compares its predictions with measurements."""
+"""Calibrates `python -m tests.simulators fleet` on a small real fleet, then compares its predictions with measurements."""
 
 import argparse
 import os
@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
-from agent.tools.sim.fleet.assumptions import Assumptions, FleetResult, Workload
-from agent.tools.sim.fleet.world import simulate
 from loadtest.fleet.rig import EXCLUSIVE, FRESH_S, PAGES, PLAIN, Fleet
 from loadtest.fleet.scenario import progress
 from loadtest.fleet.traffic import Clients, Mix
 from loadtest.fleet.traffic import RequestResult as Request
 from loadtest.harness.processes import cpu_s, memory
+from tests.simulators.fleet.assumptions import Assumptions, FleetResult, Workload
+from tests.simulators.fleet.world import simulate
 
 WARM_S: Final = 3.0
 PHASE_S: Final = 6.0

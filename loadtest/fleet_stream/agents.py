@@ -1,4 +1,4 @@
-"""Runs many real `agent.control` clients in one process.
+"""Runs many real `agent.fleet.control` clients in one process.
 
     python -m loadtest.fleet_stream.agents AGENTS PLACE PORT SLOW [keys]
 
@@ -15,9 +15,9 @@ from typing import Any
 import uvloop
 
 from agent import __version__
-from agent.control import timeouts
-from agent.control.client import ControlClient, Identity
-from agent.core.control.sections import CacheReport, Configuration, ServiceReport, State, Vitals
+from agent.fleet.control import timeouts
+from agent.fleet.control.client import ControlClient, Identity
+from agent.fleet.control.core.sections import CacheReport, Configuration, ServiceReport, State, Vitals
 from agent.runtime.log import Logger
 from loadtest.fleet_stream.coordinator import TOPIC
 

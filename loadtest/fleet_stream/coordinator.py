@@ -12,9 +12,9 @@ from aiohttp import web
 
 from agent.app.settings import load
 from agent.cli.commands import agent as agent_command
-from agent.coordinator.part import Part, Route
 from agent.core.schema import operation
 from agent.features.coordinator import feature as coordinator_wiring
+from agent.fleet.coordinator.part import Part, Route
 
 TOPIC: Final = "loadtest"
 PATIENCE_S: Final = 900.0

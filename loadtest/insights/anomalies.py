@@ -8,9 +8,9 @@ from math import exp, fsum, sqrt
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.coordinator.anomaly.detector import WARM_UP, alarms, quiet_period
-from agent.coordinator.timeseries.reader import Options, Points, read_series
-from agent.coordinator.timeseries.times import parse_time
+from agent.fleet.coordinator.anomaly.detector import WARM_UP, alarms, quiet_period
+from agent.fleet.coordinator.timeseries.reader import Options, Points, read_series
+from agent.fleet.coordinator.timeseries.times import parse_time
 from loadtest.harness.data_sets import require
 from loadtest.insights.public_data import unpack
 

@@ -5,7 +5,7 @@ from random import Random
 from statistics import median
 from typing import NamedTuple
 
-from agent.coordinator.anomaly.root_cause import TRAFFIC, Metrics
+from agent.fleet.coordinator.anomaly.root_cause import TRAFFIC, Metrics
 
 
 class Case(NamedTuple):

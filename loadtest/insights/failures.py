@@ -7,9 +7,18 @@ from pathlib import Path
 from random import Random
 from types import ModuleType
 
-from agent.coordinator.failure.trend import CLEARANCES, CONFIRMATIONS, FAILURE_MODEL, LEAD, STRIDE, WARM_UP, Predictor, linear_remaining
 from agent.core.models.forest import Forest
 from agent.core.models.spec import TrainingJob
+from agent.fleet.coordinator.failure.trend import (
+    CLEARANCES,
+    CONFIRMATIONS,
+    FAILURE_MODEL,
+    LEAD,
+    STRIDE,
+    WARM_UP,
+    Predictor,
+    linear_remaining,
+)
 from agent.ml.dependencies import missing
 from agent.ml.trainer import train
 from loadtest.insights import held_out_signals, signals

@@ -7,8 +7,8 @@ from pathlib import Path
 from random import Random
 from statistics import fmean
 
-from agent.coordinator.anomaly.root_cause import Graph, rank_causes
-from agent.coordinator.timeseries.reader import read_edges, read_series
+from agent.fleet.coordinator.anomaly.root_cause import Graph, rank_causes
+from agent.fleet.coordinator.timeseries.reader import read_edges, read_series
 from loadtest.harness.data_sets import require
 from loadtest.insights.degraded import Case, variants
 

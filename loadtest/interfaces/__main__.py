@@ -21,7 +21,7 @@ from loadtest.interfaces.samples import Sample
 from loadtest.proxy.tables import markdown
 from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds
 from pilotfish import Sidecar
-from tests.compat.builds import Agent, Build, group_configs
+from tests.across.compat.builds import Agent, Build, group_configs
 
 ROUND_US: Final = 60_000
 """The agent's CPU time in one round of one interface."""

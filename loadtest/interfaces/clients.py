@@ -11,7 +11,7 @@ from pathlib import Path
 
 from loadtest.interfaces.operations import Action, Operation, Request
 from loadtest.interfaces.samples import Sample
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.programs import require_program
 
 

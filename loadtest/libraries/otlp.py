@@ -32,7 +32,7 @@ ATTRIBUTES: dict[str, str | int] = {
 
 
 def ours() -> Callable[[], bytes]:
-    from agent.runtime.otlp.wire import CLIENT, attribute, span
+    from agent.proxy.otlp.wire import CLIENT, attribute, span
 
     def encode() -> bytes:
         attributes = [attribute(key, value) for key, value in ATTRIBUTES.items()]

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from statistics import median
 from time import monotonic, sleep
 
-from agent.runtime.discovery import parse_place
+from agent.cluster.discovery import parse_place
 from loadtest.network.burst import burst
 from loadtest.network.websockets import websockets
 from tests.harness.agent import AgentProcess

@@ -13,8 +13,8 @@ from pathlib import Path
 from random import Random
 from typing import Literal, NamedTuple
 
-from agent.core.objects.config import ObjectsConfig
-from agent.core.objects.demand import Demand
+from agent.cache.objects.core.config import ObjectsConfig
+from agent.cache.objects.core.demand import Demand
 from loadtest.harness.data_sets import require
 
 Rule = Literal["fixed", "learned", "everywhere"]

@@ -12,7 +12,7 @@ from typing import Any
 
 import yaml
 
-from agent.core.identity.authority import advance, new_request, sign
+from agent.fleet.identity.authority import advance, new_request, sign
 from loadtest.harness.processes import CLIENT_CORE, PROXY_CORE, Process, free_port, get, until
 from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
 

@@ -22,9 +22,9 @@ from typing import Any
 
 import aiohttp
 
-from agent.core.discovery.config import ServiceDiscovery
-from agent.core.identity.authority import ISSUER_NAME
-from agent.features.discovery.client import DiscoveryClient
+from agent.fleet.discovery.client import DiscoveryClient
+from agent.fleet.discovery.config import ServiceDiscovery
+from agent.fleet.identity.authority import ISSUER_NAME
 from agent.runtime.log import Logger
 from agent.runtime.sockets import open_files
 from tests.harness.kubernetes.mesh import Mesh

@@ -47,7 +47,7 @@ def sent(agent: Proxy) -> float:
 def making_us(count: int = 20_000) -> float:
     """Return the µs needed to build one forwarded request's spans, using this checkout's sources."""
     from agent.core.http.head import parse_request_head
-    from agent.core.routing.table import RouteTable
+    from agent.proxy.routing.table import RouteTable
     from agent.proxy.telemetry.request_record import RequestRecord
     from agent.proxy.telemetry.spans import SpanMaker
     from agent.proxy.telemetry.tracer import Tracer

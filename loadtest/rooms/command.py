@@ -19,7 +19,7 @@ from wsproto import ConnectionType, WSConnection, events
 
 from agent.documents.yjs.awareness import State, encode_states
 from agent.documents.yjs.messages import Kind, encode
-from agent.rooms.tokens import Grant, issue
+from agent.roleplay.rooms.tokens import Grant, issue
 from loadtest.harness.processes import Process, cpu_s, files_allowed, free_port, get, memory, until
 
 ROOT = Path(__file__).resolve().parents[2]

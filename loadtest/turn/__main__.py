@@ -21,7 +21,7 @@ from loadtest.turn.streams import Model
 from loadtest.turn.systems import HandBuilt, OneAgent
 from loadtest.turn.trial import Trial
 from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 
 AGENT_ROWS = ("cost", "delay", "users", "overload")
 CELL_ROWS = ("cell", "cell-users", "disk")

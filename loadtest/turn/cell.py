@@ -17,7 +17,7 @@ from loadtest.users.deliveries import DELIVERY_S
 from loadtest.users.readers import LiveReader
 from loadtest.users.typists import ROOM_SIZE
 from pilotfish import SidecarError
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 
 HISTORY_S = 5.0
 """In place of an hour, so that the owner trims its log during the run."""

@@ -15,7 +15,7 @@ from loadtest.harness.builds import ROOT
 from loadtest.harness.processes import Process, core_wait_s, free_port
 from loadtest.turn.streams import StreamClient
 from loadtest.turn.workload import PERSONA, Message, Turn, User
-from tests.compat.builds import KEY, Build
+from tests.across.compat.builds import KEY, Build
 from tests.harness.postgres.server import PostgresServer
 
 OWNER = "owner"

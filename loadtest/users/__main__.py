@@ -13,7 +13,7 @@ from loadtest.users.builds import RELEASE, THIS_BUILD, add_build_options, chosen
 from loadtest.users.crowd import REPLY_TOKENS, TOKENS_PER_S
 from loadtest.users.deliveries import Delivered
 from loadtest.users.rig import OWNERS, Crowds, UserFleet, running
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 
 SOCKETS_PER_AGENT = 13_000
 """A crowd also needs files for its rooms and requests."""

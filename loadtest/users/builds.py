@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from loadtest.harness.builds import RELEASE, build, installed_release
-from tests.compat.builds import CURRENT, Build
+from tests.across.compat.builds import CURRENT, Build
 
 THIS_BUILD = "this build"
 

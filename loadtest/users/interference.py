@@ -25,7 +25,7 @@ from loadtest.users.builds import current_build
 from loadtest.users.crowd import Addresses, Crowd, for_each
 from loadtest.users.deliveries import Delivered
 from loadtest.users.typists import ROOM_SIZE
-from tests.compat.builds import Agent, Build
+from tests.across.compat.builds import Agent, Build
 from tests.harness.agent import ROOT
 
 WRITES_PER_S = 100

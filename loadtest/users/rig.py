@@ -14,7 +14,7 @@ from loadtest.harness.distance import distant
 from loadtest.harness.processes import cpu_s, files_allowed, memory
 from loadtest.users import crowd
 from loadtest.users.deliveries import Delivered
-from tests.compat.builds import Build
+from tests.across.compat.builds import Build
 from tests.harness.documents.regions import REPLICATION_PORT, region_of
 
 BROWSER_PORT = 15031

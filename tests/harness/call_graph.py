@@ -2,9 +2,9 @@
 
 from random import Random
 
-from agent.coordinator.anomaly.incidents import Analyzer
-from agent.coordinator.anomaly.observations import InsightsReport, Observation
-from agent.core.control.sections import ServiceReport
+from agent.fleet.control.core.sections import ServiceReport
+from agent.fleet.coordinator.anomaly.incidents import Analyzer
+from agent.fleet.coordinator.anomaly.observations import InsightsReport, Observation
 
 
 class Fleet:

@@ -30,3 +30,9 @@ def pilotfish(
         code = process.wait(BOUND_S)
         told.seek(0)
         return subprocess.CompletedProcess(["pilotfish", *words], code, told.read(), stderr)
+
+
+def run_module(module: str, *words: str, given: str = "") -> subprocess.CompletedProcess[str]:
+    """Run a module of the checkout to completion, as ``python -m`` does. `given` is its stdin."""
+    command = [sys.executable, "-m", module, *words]
+    return subprocess.run(command, cwd=ROOT, input=given, capture_output=True, text=True, timeout=BOUND_S, check=False)

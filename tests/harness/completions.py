@@ -7,7 +7,7 @@ from collections import deque
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from agent.chat.conversations.payloads import text_of
+from agent.roleplay.chat.conversations.payloads import text_of
 
 USAGE = {"prompt_tokens": 7, "completion_tokens": 3, "total_tokens": 10}
 BREAK = object()

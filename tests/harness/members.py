@@ -13,7 +13,7 @@ from agent.documents.config import DocumentsConfig
 from agent.documents.forwarding.forwarder import Outcome
 from agent.documents.forwarding.rpc import Rpc
 from agent.documents.replication.network import Network
-from agent.runtime.tls.contexts import WorkloadTls
+from agent.proxy.tls_contexts import WorkloadTls
 from tests.harness.cluster.mesh import KEY
 from tests.harness.documents.regions import REPLICATION_PORT, DocumentRegions, region_of
 from tests.harness.net.certificate_authority import Authority

@@ -12,7 +12,7 @@ IN_PROCESS = ("architecture", "fuzz", "packaging", "property", "sim", "tla", "tr
 WHEEL_WHOLE = ("transparency", "contract")
 WHEEL_SLOW = ("integration/proxy", "integration/consensus", "integration/documents", "integration/backup")
 CONTAINERS = ("containers/test_images.py", "containers/test_production.py", "containers/test_upgrade.py")
-DEPLOYMENT_SOURCES = ("charts", "docker", "agent/injector")
+DEPLOYMENT_SOURCES = ("charts", "docker", "agent/fleet/injector")
 VERSION_FILE = "charts/pilotfish/Chart.yaml"
 """Every release changes it, so it says nothing about the chart's behaviour."""
 

@@ -9,8 +9,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
 from agent.cli.kubectl import Kubectl, KubectlError
-from agent.injector import constants
-from agent.injector.workload import workload_name
+from agent.fleet.injector import constants
+from agent.fleet.injector.workload import workload_name
 
 PARALLEL: Final = 16
 _WANTED: Final = (

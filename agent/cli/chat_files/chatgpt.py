@@ -6,10 +6,10 @@ from collections import defaultdict
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
-from agent.chat.conversations.importing import CHATGPT_PREFIX
-from agent.chat.personas.model import MESSAGE_LENGTH_MAX
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
+from agent.roleplay.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.roleplay.chat.conversations.importing import CHATGPT_PREFIX
+from agent.roleplay.chat.personas.model import MESSAGE_LENGTH_MAX
 
 _MARKUP: Final = re.compile("\ue200([^\ue200\ue201\n]*)\ue201|[\ue203\ue204\ue206]")
 """ChatGPT marks citations, widgets and linked names with private-use characters."""

@@ -4,8 +4,8 @@ from collections import Counter
 
 from msgspec import UNSET
 
-from agent.chat.conversations import forgetting, stored_message
 from agent.cli.chat_files.chat import Record
+from agent.roleplay.chat.conversations import forgetting, stored_message
 from pilotfish.conversations import Alternative, Message
 
 

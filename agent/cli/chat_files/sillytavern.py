@@ -4,10 +4,10 @@ import json
 from hashlib import blake2b
 from typing import Final
 
-from agent.chat.conversations.conversation_model import ALTERNATIVES_MAX
-from agent.chat.conversations.importing import SILLYTAVERN_PREFIX
-from agent.chat.personas.model import MESSAGE_LENGTH_MAX
 from agent.cli.chat_files.chat import Chat, FormatError, Record, Target, parse_time
+from agent.roleplay.chat.conversations.conversation_model import ALTERNATIVES_MAX
+from agent.roleplay.chat.conversations.importing import SILLYTAVERN_PREFIX
+from agent.roleplay.chat.personas.model import MESSAGE_LENGTH_MAX
 
 _NAME_LENGTH_MAX: Final = 200
 _STEP_S: Final = 0.001

@@ -11,23 +11,23 @@ from typing import Final
 
 import uvloop
 
+from agent.app import loop_errors
 from agent.app.agent import Agent
 from agent.app.config_env import redact_substitutions
 from agent.app.memory_defaults import process_limit
+from agent.app.port_claims import PortClaims
 from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
-from agent.core.probes import ProbeConfig, probe_config
 from agent.core.units import quantity
-from agent.framework.addresses import listen_addresses, parse_address
+from agent.fleet.kubernetes.declared_probes import ProbeConfig, probe_config
+from agent.framework.build import has_native_module
 from agent.framework.config import Settings
+from agent.proxy.addresses import listen_addresses, parse_address
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
-from agent.runtime import loop_errors
-from agent.runtime.build import has_native_module
 from agent.runtime.byte_budget import shared_budget
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
-from agent.runtime.port_claims import PortClaims
 from agent.runtime.reuseport import has_listener
 from agent.runtime.sockets import open_files
 
@@ -111,7 +111,7 @@ def end_within(seconds: float, code: int, log: Logger) -> None:
 async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, probes: ProbeConfig | None, claims: PortClaims) -> int:
     from agent.access.pod_guard import needs_pod_guard, refuse_fleet_changes
     from agent.admin.server import AdminServer
-    from agent.runtime.probes import ProbeServer
+    from agent.fleet.kubernetes.probes import ProbeServer
 
     agent = Agent(settings, log)
     agent.memory.limit_bytes = process_limit(os.environ)
@@ -196,7 +196,7 @@ def _addresses_in_use(settings: Settings) -> list[str]:
 
 async def _stop_when_alone(alone_s: float, log: Logger, stop: asyncio.Event) -> None:
     """Set `stop` once other processes have appeared and then been gone for `alone_s`."""
-    from agent.runtime.pod_activity import others_have_processes
+    from agent.app.pod_activity import others_have_processes
 
     loop = asyncio.get_running_loop()
     last = None

@@ -14,12 +14,12 @@ import msgspec
 from agent.cli import cluster_text as text
 from agent.cli import series_options
 from agent.cli.escaping import plain
-from agent.coordinator.anomaly.detector import WARM_UP, Anomaly, alarms
-from agent.coordinator.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
-from agent.coordinator.timeseries.reader import Options, Points, read_edges, read_series
-from agent.coordinator.timeseries.spelling import Spelling
-from agent.coordinator.timeseries.table import BYTES_MAX
-from agent.coordinator.timeseries.times import iso, parse_time
+from agent.fleet.coordinator.anomaly.detector import WARM_UP, Anomaly, alarms
+from agent.fleet.coordinator.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
+from agent.fleet.coordinator.timeseries.reader import Options, Points, read_edges, read_series
+from agent.fleet.coordinator.timeseries.spelling import Spelling
+from agent.fleet.coordinator.timeseries.table import BYTES_MAX
+from agent.fleet.coordinator.timeseries.times import iso, parse_time
 
 PANELS_MAX: Final = 12
 

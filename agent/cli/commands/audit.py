@@ -17,7 +17,7 @@ from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
-from agent.coordinator.audit_chain import GENESIS, Fault, Record, missing, verify
+from agent.fleet.coordinator.audit_chain import GENESIS, Fault, Record, missing, verify
 
 PAGE: Final = 1000
 SHOWN_MAX: Final = 60

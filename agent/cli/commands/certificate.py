@@ -8,8 +8,8 @@ import sys
 import time
 from typing import Final
 
-from agent.injector.renewal import API_SERVICES, WEBHOOKS, renew
-from agent.runtime.kubernetes import Kubernetes, KubernetesError, own_cluster
+from agent.fleet.injector.renewal import API_SERVICES, WEBHOOKS, renew
+from agent.fleet.kubernetes.client import Kubernetes, KubernetesError, own_cluster
 
 RETRY_S: Final = 2.0
 DEFAULT: Final = "pilotfish-injector"

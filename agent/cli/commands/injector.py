@@ -21,16 +21,16 @@ from agent.app.registry import SIDECAR_PORTS
 from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn, parse
 from agent.app.yaml_walk import Problem
 from agent.core.pod_environment import EPHEMERAL_VARIABLE, SECRET_VARIABLE
-from agent.injector.annotations import BadPod
-from agent.injector.config import InjectorConfig
-from agent.injector.containers import environment
-from agent.injector.inherited_proxy import Objects, resolve_inherited_proxy, sets_proxy
-from agent.injector.pod import PASS_ALL, inject
-from agent.injector.policy import Namespace
+from agent.fleet.injector.annotations import BadPod
+from agent.fleet.injector.config import InjectorConfig
+from agent.fleet.injector.containers import environment
+from agent.fleet.injector.inherited_proxy import Objects, resolve_inherited_proxy, sets_proxy
+from agent.fleet.injector.pod import PASS_ALL, inject
+from agent.fleet.injector.policy import Namespace
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:
-    from agent.injector.server import Webhook
+    from agent.fleet.injector.server import Webhook
 
 AGENT_CONFIG_BYTES_MAX: Final = 127 * 1024
 """Linux limits an environment variable to 128 KiB, and Kubernetes an object's annotations to 256 KiB in total."""
@@ -127,13 +127,13 @@ def _apply_config_map(webhook: Webhook, listeners: list[Callable[[InjectorConfig
 
 async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Logger) -> int:
     from agent.features.injector.metrics import render_injector
-    from agent.injector.cluster_state import ClusterState
-    from agent.injector.discovery.server import DiscoveryServer, streams_within
-    from agent.injector.issuer import Issuer
-    from agent.injector.pod_watch import PodWatch
-    from agent.injector.secret_copies import SecretCopies
-    from agent.injector.server import Webhook
-    from agent.runtime.kubernetes import Kubernetes, own_cluster
+    from agent.fleet.injector.cluster_state import ClusterState
+    from agent.fleet.injector.discovery.server import DiscoveryServer, streams_within
+    from agent.fleet.injector.issuer import Issuer
+    from agent.fleet.injector.pod_watch import PodWatch
+    from agent.fleet.injector.secret_copies import SecretCopies
+    from agent.fleet.injector.server import Webhook
+    from agent.fleet.kubernetes.client import Kubernetes, own_cluster
     from agent.runtime.sockets import open_files
 
     open_files()

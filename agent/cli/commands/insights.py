@@ -14,7 +14,7 @@ from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.coordinator_client import CoordinatorError
 from agent.cli.escaping import plain
-from agent.coordinator.failure.trend import WARM_UP
+from agent.fleet.coordinator.failure.trend import WARM_UP
 
 Rows = list[dict[str, Any]]
 COORDINATOR_ONLY: Final = ("recoveries", "models")

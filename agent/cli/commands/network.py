@@ -10,7 +10,7 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.cluster_text import columns, print_result
 from agent.cli.consensus_text import size
 from agent.cli.escaping import plain
-from agent.network.status import GatewayStatus
+from agent.cluster.network.status import GatewayStatus
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -20,8 +20,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
-    from agent.injector.node.chainer import Chainer
-    from agent.injector.node.daemon import NodeDaemon, NodePaths
+    from agent.fleet.injector.node.chainer import Chainer
+    from agent.fleet.injector.node.daemon import NodeDaemon, NodePaths
 
     log = Logger()
     daemon: NodeDaemon | Chainer

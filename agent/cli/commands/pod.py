@@ -52,8 +52,8 @@ def run(args: argparse.Namespace) -> int:
 def _redirect(args: argparse.Namespace) -> int:
     import shutil
 
-    from agent.injector.redirect import Redirection, iptables_rules, nft_rules
-    from agent.injector.refusal_rules import refusal_rules
+    from agent.fleet.injector.redirect import Redirection, iptables_rules, nft_rules
+    from agent.fleet.injector.refusal_rules import refusal_rules
 
     try:
         redirection = Redirection(
@@ -100,7 +100,7 @@ def _apply(command: tuple[str, ...], rules: str) -> str:
 
 def _await_redirect(args: argparse.Namespace) -> int:
     """There is no time limit: a failure would only add the kubelet's backoff to the wait."""
-    from agent.injector.node.gate import is_redirected, wait_for_rules
+    from agent.fleet.injector.node.gate import is_redirected, wait_for_rules
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # PID 1 would ignore it
     if not is_redirected():
@@ -126,8 +126,8 @@ def _await(args: argparse.Namespace) -> int:
 
 
 def _leave(args: argparse.Namespace) -> int:
+    from agent.app.pod_activity import others_have_sockets
     from agent.cli.admin_client import Admin, AdminError
-    from agent.runtime.pod_activity import others_have_sockets
 
     try:
         Admin(args.admin).post("/withdraw", {})

@@ -13,8 +13,8 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn
-from agent.core.control.rollout_text import warnings_of
 from agent.core.text import plural
+from agent.fleet.control.core.rollout_text import warnings_of
 
 ACTIONS = {
     "pause": "hold the current traffic split",

@@ -18,8 +18,8 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn, with_nearest
-from agent.core.assignments import assign
 from agent.core.text import plural
+from agent.fleet.assignments import assign
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

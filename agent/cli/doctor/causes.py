@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from agent.cache.peers.channel import LINKS_MAX
 from agent.cli.doctor import dependencies
 from agent.cli.doctor.collect import Found, has_problem
 from agent.cli.doctor.finding import Finding
-from agent.cluster.peer_cache.channel import LINKS_MAX
 from agent.proxy import flags
 
 OF_CLIENTS: Final = frozenset((flags.DOWNSTREAM_PROTOCOL_ERROR, flags.DOWNSTREAM_CLOSED, flags.DOWNSTREAM_TIMEOUT, flags.ONLY_IF_CACHED))

@@ -16,9 +16,9 @@ import psutil
 from agent.app.settings import ConfigError, load
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.doctor.socket_balancing import translated_address
+from agent.cluster.cpu_throttling import Throttle
 from agent.core.host_port import host_and_port, port_of
-from agent.runtime.build import describe
-from agent.runtime.throttle import Throttle
+from agent.framework.build import describe
 
 PATHS: Final = (
     "/readyz",

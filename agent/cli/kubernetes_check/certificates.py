@@ -12,8 +12,8 @@ from agent.cli.kubectl import Kubectl
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, warning
 from agent.cli.kubernetes_check.objects import Object, Pod, Pods
 from agent.cli.kubernetes_check.release import Release
-from agent.core.identity.authority import Authority, external_root, shares_root
-from agent.injector.issuer import STATE_KEY
+from agent.fleet.identity.authority import Authority, external_root, shares_root
+from agent.fleet.injector.issuer import STATE_KEY
 
 WARNING_S: Final = 30 * 86_400
 

@@ -11,9 +11,9 @@ from agent.cli.kubernetes_check.finding import ClusterFinding, warning
 from agent.cli.kubernetes_check.objects import Pod, Pods
 from agent.cli.kubernetes_check.release import Release
 from agent.core.pod_environment import BASE_CONFIG_VARIABLE
-from agent.injector import constants
-from agent.injector.pod import bound_ports
-from agent.injector.policy import for_namespace
+from agent.fleet.injector import constants
+from agent.fleet.injector.pod import bound_ports
+from agent.fleet.injector.policy import for_namespace
 
 
 def check_config_maps(kubectl: Kubectl, release: Release, pods: Pods) -> Iterator[ClusterFinding]:

@@ -9,8 +9,8 @@ from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, finding, warning
 from agent.cli.kubernetes_check.objects import annotations_of, labels_of, subject_of
 from agent.cli.kubernetes_check.release import VERSION_LABEL, Release
-from agent.injector import constants
-from agent.injector.policy import Namespace
+from agent.fleet.injector import constants
+from agent.fleet.injector.policy import Namespace
 
 _RESTRICTED: Final = {
     "runAsNonRoot": True,

@@ -9,10 +9,10 @@ from typing import Any, Final
 import msgspec
 
 from agent.core.identity.policy import ANONYMOUS
-from agent.core.ports import in_ranges
-from agent.injector import constants
-from agent.injector.findings import running_pod
-from agent.injector.record import read_record
+from agent.fleet.injector import constants
+from agent.fleet.injector.findings import running_pod
+from agent.fleet.injector.record import read_record
+from agent.fleet.ports import in_ranges
 
 Object = dict[str, Any]
 _RESTARTABLE: Final = ("deployment", "statefulset", "daemonset")

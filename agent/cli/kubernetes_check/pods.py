@@ -8,11 +8,11 @@ from typing import Final
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, finding, warning
 from agent.cli.kubernetes_check.objects import Pod, Pods
 from agent.cli.kubernetes_check.release import Release
-from agent.injector import constants
-from agent.injector.annotations import BadPod
-from agent.injector.config import InjectorConfig
-from agent.injector.findings import Finding, namespace_findings, pod_findings
-from agent.injector.policy import Namespace, effective_settings, for_namespace, namespace_settings, pod_callers
+from agent.fleet.injector import constants
+from agent.fleet.injector.annotations import BadPod
+from agent.fleet.injector.config import InjectorConfig
+from agent.fleet.injector.findings import Finding, namespace_findings, pod_findings
+from agent.fleet.injector.policy import Namespace, effective_settings, for_namespace, namespace_settings, pod_callers
 
 START_S: Final = 60
 """A younger pod may still be starting."""

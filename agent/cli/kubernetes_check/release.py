@@ -6,8 +6,8 @@ from typing import Final
 from agent.app.settings import ConfigError, parse
 from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check.objects import Object, labels_of, selects
-from agent.injector.config import InjectorConfig
-from agent.injector.pod import PASS_ALL
+from agent.fleet.injector.config import InjectorConfig
+from agent.fleet.injector.pod import PASS_ALL
 
 _RELEASE_LABELS: Final = ("app.kubernetes.io/name", "app.kubernetes.io/instance")
 VERSION_LABEL: Final = "app.kubernetes.io/version"

@@ -13,7 +13,7 @@ from agent.cli.kubernetes_check.pods import check_namespaces, check_opt_outs, ch
 from agent.cli.kubernetes_check.release import Release, find_webhooks, load_release
 from agent.cli.kubernetes_check.scrapes import check_scrapes, find_monitors, find_scrapers
 from agent.cli.kubernetes_check.services import check_services
-from agent.injector.policy import Namespace
+from agent.fleet.injector.policy import Namespace
 
 
 def check_cluster(kubectl: Kubectl, namespace: str | None) -> list[ClusterFinding]:

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 from agent.cli.kubectl import Kubectl
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, finding
 from agent.cli.kubernetes_check.objects import Object, Pod, Pods, annotations_of, labels_of, selects, subject_of, target_port
-from agent.core.probes import METRICS_PATH
-from agent.injector.constants import METRICS, PREFIX, PROBE_PORT
+from agent.fleet.injector.constants import METRICS, PREFIX, PROBE_PORT
+from agent.fleet.kubernetes.declared_probes import METRICS_PATH
 
 _GROUP: Final = "monitoring.coreos.com"
 _SCRAPERS: Final = "app.kubernetes.io/name in (prometheus,prometheus-agent)"

@@ -6,7 +6,7 @@ from typing import Final
 from agent.app.registry import SIDECAR_PORTS
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, finding, warning
 from agent.cli.kubernetes_check.objects import Object, Pod, Pods, subject_of, target_port, workloads
-from agent.injector.constants import INGRESS_PORT, OWN_PORTS, PREFIX
+from agent.fleet.injector.constants import INGRESS_PORT, OWN_PORTS, PREFIX
 
 _AGENT_PORTS: Final = OWN_PORTS | set(SIDECAR_PORTS)
 

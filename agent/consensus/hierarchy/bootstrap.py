@@ -12,10 +12,10 @@ import hashlib
 from collections.abc import Mapping
 from typing import Final
 
+from agent.cluster.gossip.facts import RegionEndpoint
 from agent.consensus.hierarchy.core.commands import BootstrapGlobal
 from agent.consensus.hierarchy.core.part import GlobalPart
 from agent.consensus.replica.log import Members, Peer
-from agent.core.gossip.facts import RegionEndpoint
 
 Regions = Mapping[str, Mapping[str, RegionEndpoint]]
 _HASH: Final = b"pilotfish-global-founding:"

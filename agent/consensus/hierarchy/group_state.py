@@ -16,7 +16,7 @@ from agent.consensus.leader_loss import LeaderLoss
 from agent.consensus.service import Consensus
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 POLL_S: Final = 0.25
 

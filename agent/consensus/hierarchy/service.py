@@ -11,6 +11,8 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
+from agent.cluster.gossip.facts import RegionEndpoint
+from agent.cluster.swim.messages import Place
 from agent.consensus.forwarder import Done
 from agent.consensus.hierarchy import messages, report
 from agent.consensus.hierarchy.admin_commands import RegionCommands
@@ -34,14 +36,12 @@ from agent.consensus.reader import Consistency
 from agent.consensus.remote_reads import Answer, RemoteReader
 from agent.consensus.replica.io import Changed, Receive
 from agent.consensus.replica.log import Members
-from agent.core.gossip.facts import RegionEndpoint
-from agent.core.swim.messages import Place
 from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
     from agent.cluster.region_endpoints import EndpointsByRegion
     from agent.consensus.service import Consensus
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 REGIONS_MAX: Final = 64
 """Regions whose endpoints are remembered."""

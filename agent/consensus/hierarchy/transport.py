@@ -8,14 +8,14 @@ from collections.abc import Callable, Mapping
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
 
-from agent.core.gossip.facts import RegionEndpoint
-from agent.core.swim.messages import Place
+from agent.cluster.gossip.facts import RegionEndpoint
+from agent.cluster.swim.messages import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import REPLICA, SERVICE, Frame
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 DIALLED_MAX: Final = 3
 """Connections kept per region."""

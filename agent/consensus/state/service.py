@@ -1,4 +1,4 @@
-"""The consensus interface that the state API needs. `tests/contract/test_state_service.py` checks every implementation."""
+"""The consensus interface that the state API needs. `tests/consensus/contract/test_state_service.py` checks every implementation."""
 
 from collections.abc import Callable, Mapping
 from math import inf

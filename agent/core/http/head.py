@@ -174,7 +174,7 @@ class RequestHead(Head):
         """The constant part of the upstream head, serialized for `prefix_client`. Invalidated together with `memo`."""
         self.prefix_client = b""
         self.credentials = b""
-        """The memo of `agent.core.cache.credentials.credentials_of`."""
+        """The memo of `agent.cache.http.credentials.credentials_of`."""
 
     def with_fields(self, fields: list[Field]) -> RequestHead:
         """A copy with other fields, which must have the same flags. Nothing memoised is copied."""

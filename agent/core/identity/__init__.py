@@ -1,1 +1,1 @@
-"""Workload identity: configuration, authorization rules and the certificate authority."""
+"""Workload identity: configuration and authorization rules."""

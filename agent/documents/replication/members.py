@@ -16,7 +16,7 @@ from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import TLS_HANDSHAKE, PeerError
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 OnResponse = Callable[[bytes], None]
 """Completes the audit record of a read. It takes the JSON response, which is empty after a failure."""

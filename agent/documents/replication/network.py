@@ -8,8 +8,8 @@ import msgspec
 import zstandard
 from msgspec import Struct
 
-from agent.core.gossip.facts import RegionEndpoint
-from agent.core.swim.messages import Place
+from agent.cluster.gossip.facts import RegionEndpoint
+from agent.cluster.swim.messages import Place
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.core.messages import PartitionMessages, Report
 from agent.documents.replication.core.roster import RegionState
@@ -22,7 +22,7 @@ from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import RECORD_BYTES_MAX, REPLICA, SERVICE, Frame, PeerError
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 PROTOCOL: Final = "documents.2"
 BROADCAST_PROTOCOL: Final = "documents.1"

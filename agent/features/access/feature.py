@@ -11,12 +11,12 @@ from agent.access.admin_guard import AdminGuard
 from agent.access.audit import AuditLog
 from agent.access.policy import Policy
 from agent.consensus.state import system_keys
-from agent.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
-from agent.coordinator.tls import ApiTls
 from agent.core.host_port import host_and_port
 from agent.features.access.metrics import AUDIT
 from agent.features.access.spec import MEMBER_GUARD, SYSTEM_TOKEN, USER_AUDIT
 from agent.features.api.spec import API
+from agent.fleet.coordinator.config import UNAUTHENTICATED_STORE_TOKEN
+from agent.fleet.coordinator.tls import ApiTls
 from agent.framework.access_config import AccessTls
 from agent.framework.config import Settings
 from agent.framework.feature import Feature

@@ -3,10 +3,10 @@
 from datetime import date
 
 from agent.core.identity.policy import pattern_problem
+from agent.documents.destinations.config import destination_problems
 from agent.framework.access_config import AccessMembers
 from agent.framework.config import Settings
 from agent.framework.exposure import has_certificate
-from agent.runtime.destinations.config import destination_problems
 
 
 def _member_problems(config: AccessMembers, settings: Settings) -> list[tuple[str, str]]:

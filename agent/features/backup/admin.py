@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from aiohttp import web
 
+from agent.access.local_caller import is_local_caller
 from agent.admin.api import AdminApi, RequestError
 from agent.backup.archive import POSTGRES_DOCUMENTS, BackupError, Encoder, Kind, Manifest
-from agent.coordinator.access_control import ANONYMOUS, CALLER
-from agent.coordinator.store.factory import is_external
-from agent.coordinator.store.interfaces import Store, StoreError
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
 from agent.features.coordinator.spec import COORDINATOR
 from agent.features.documents.spec import DOCUMENTS
+from agent.fleet.coordinator.access_control import ANONYMOUS, CALLER
+from agent.fleet.coordinator.store.factory import is_external
+from agent.fleet.coordinator.store.interfaces import Store, StoreError
+from agent.framework.build import describe
 from agent.framework.config import Settings
-from agent.runtime.build import describe
-from agent.runtime.local_caller import is_local_caller
 
 if TYPE_CHECKING:
     from agent.consensus.hierarchy.service import Hierarchy

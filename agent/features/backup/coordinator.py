@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from aiohttp import web
 
 from agent.admin.api import RequestError
-from agent.coordinator.access_control import caller
-from agent.coordinator.part import Part, Route
 from agent.features.backup.admin import BackupApi, may_download
 from agent.features.backup.openapi import download_operation
 from agent.features.coordinator.spec import COORDINATOR
+from agent.fleet.coordinator.access_control import caller
+from agent.fleet.coordinator.part import Part, Route
 from agent.framework.feature import Feature
 from agent.runtime.api.errors import ApiError
 

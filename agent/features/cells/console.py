@@ -5,11 +5,11 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.cells.responses import CellsStatus, CellStatus
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.record import live_reports
-from agent.coordinator.report import Section
 from agent.core.schema import Schema, array, operation, response_schema
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.record import live_reports
+from agent.fleet.coordinator.report import Section
+from agent.roleplay.cells.responses import CellsStatus, CellStatus
 
 SECTION: Final = Section("cells", CellsStatus)
 

@@ -2,8 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from agent.cells import endpoints
-from agent.cells.routing.scenes import SceneRoutes
 from agent.core.security import key_bytes
 from agent.features.api.spec import API
 from agent.features.cells import metrics
@@ -13,10 +11,12 @@ from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.keyring import KeyringFile
 from agent.framework.metrics import Families
+from agent.roleplay.cells import endpoints
+from agent.roleplay.cells.routing.scenes import SceneRoutes
 
 if TYPE_CHECKING:
-    from agent.cells.owner import CellOwner
     from agent.documents.api.requests import Requests
+    from agent.roleplay.cells.owner import CellOwner
 
 
 class CellsFeature(Feature):
@@ -48,10 +48,10 @@ class CellsFeature(Feature):
             control.report("cells", lambda: self.status()["cells"])
 
     def _build_owner(self, requests: Requests, scenes: SceneRoutes) -> CellOwner:
-        from agent.cells.cell import Cell
-        from agent.cells.links import Links
-        from agent.cells.owner import CellOwner
-        from agent.scenes.documents import group_label
+        from agent.roleplay.cells.cell import Cell
+        from agent.roleplay.cells.links import Links
+        from agent.roleplay.cells.owner import CellOwner
+        from agent.roleplay.scenes.documents import group_label
 
         agent = self.agent
         if self._config.keyring_file:

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from agent.cells.responses import CellStatus
 from agent.framework.metrics import MetricDefinitions, MetricSource
+from agent.roleplay.cells.responses import CellStatus
 
 METRICS: Final[MetricDefinitions] = {}
 CELLS: MetricSource[list[CellStatus]] = MetricSource(METRICS)

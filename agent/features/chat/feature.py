@@ -3,20 +3,20 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from agent.chat import endpoints
-from agent.chat.characters import api as characters
-from agent.chat.replies import token_batches
-from agent.chat.replies.token_feeds import TokenFeeds
 from agent.features.api.spec import API
 from agent.features.chat.metrics import ADMISSION
 from agent.features.documents.spec import BROADCASTS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENT_ROUTES, DOCUMENT_SCANNER
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.roleplay.chat import endpoints
+from agent.roleplay.chat.characters import api as characters
+from agent.roleplay.chat.replies import token_batches
+from agent.roleplay.chat.replies.token_feeds import TokenFeeds
 from agent.runtime.api.typed import TypedRoutes
 
 if TYPE_CHECKING:
-    from agent.chat.embeddings.embedder import Embedder
-    from agent.chat.owner import ChatOwner
+    from agent.roleplay.chat.embeddings.embedder import Embedder
+    from agent.roleplay.chat.owner import ChatOwner
 
 
 class ChatFeature(Feature):
@@ -29,7 +29,7 @@ class ChatFeature(Feature):
         forwarder = agent.require(DOCUMENT_FORWARDER)
         routes = agent.require(DOCUMENT_ROUTES)
         if requests := agent.get(DOCUMENT_REQUESTS):
-            from agent.chat.owner import ChatOwner
+            from agent.roleplay.chat.owner import ChatOwner
 
             scanner = agent.require(DOCUMENT_SCANNER)
             self._owner = ChatOwner(
@@ -47,10 +47,10 @@ class ChatFeature(Feature):
         config = self.agent.settings.chat.embeddings
         if config is None:
             return None
-        from agent.chat.embeddings.embedder import Embedder
-        from agent.chat.model_server import ModelServer
         from agent.proxy.downstream.connection import ClientConnection
         from agent.proxy.listener_context import EGRESS
+        from agent.roleplay.chat.embeddings.embedder import Embedder
+        from agent.roleplay.chat.model_server import ModelServer
 
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
         server = ModelServer(partial(ClientConnection, egress), config.upstream, "embeddings")

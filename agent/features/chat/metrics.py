@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.chat.admission import Admission
+    from agent.roleplay.chat.admission import Admission
 
 METRICS: MetricDefinitions = {}
 ADMISSION: MetricSource[Admission] = MetricSource(METRICS)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec
 
 if TYPE_CHECKING:
-    from agent.chat.config import EmbeddingsConfig
     from agent.framework.config import Settings
+    from agent.roleplay.chat.config import EmbeddingsConfig
 
 SPEC = FeatureSpec(
     name="chat",
@@ -24,7 +24,7 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.chat import time_zones
+    from agent.roleplay.chat import time_zones
 
     config = settings.chat
     problems = []

@@ -3,18 +3,18 @@
 import time
 from typing import Final
 
+from agent.cluster.gossip.facts import CacheUse
 from agent.cluster.node import ClusterNode
-from agent.core.gossip.facts import CacheUse
-from agent.core.routing.endpoint import EndpointSpec
-from agent.features.cluster.mesh import Mesh
 from agent.features.cluster.metrics import cluster_metrics, mesh_metrics
 from agent.features.cluster.spec import CLUSTER, MESH
-from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.addresses import parse_address
 from agent.proxy.config import Announcement
+from agent.proxy.mesh.service import Mesh
+from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.telemetry.counters import CLASSES, HIT, REVALIDATED, SHARED, STALE
 
 ANSWERED = (HIT, STALE, REVALIDATED, SHARED)

@@ -8,7 +8,7 @@ from agent.proxy.cache.purging import KINDS
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
-    from agent.features.cluster.mesh import Mesh
+    from agent.proxy.mesh.service import Mesh
 
 
 class _Wan(NamedTuple):

@@ -6,7 +6,7 @@ from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
-    from agent.features.cluster.mesh import Mesh
+    from agent.proxy.mesh.service import Mesh
 
 CLUSTER: ServiceKey[ClusterNode] = ServiceKey("cluster")
 MESH: ServiceKey[Mesh] = ServiceKey("mesh")

@@ -6,9 +6,9 @@ from typing import Final
 from agent.cluster.config import ClusterConfig
 from agent.cluster.validate import REGION_BYTES_MAX, WILDCARDS
 from agent.cluster.validate import problems as cluster_problems
-from agent.core.routing.text_validation import health_conflicts
-from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
+from agent.proxy.addresses import parse_address
+from agent.proxy.routing.text_validation import health_conflicts
 
 ANNOUNCED_LENGTH_MAX: Final = 128
 ANNOUNCED_WEIGHT_MAX: Final = 1_000

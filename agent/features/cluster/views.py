@@ -8,8 +8,8 @@ from agent.core.statuses import UpstreamStatus
 from agent.features.cluster.bodies import LatencyMatrix, MemberCounts, MeshEndpoint, MeshService, PeerReport, UnhealthyMember
 
 if TYPE_CHECKING:
-    from agent.features.cluster.mesh import Mesh
     from agent.proxy.datapath import DataPath
+    from agent.proxy.mesh.service import Mesh
 
 MATRIX_MAX: Final = 24
 """Larger clusters are shown by zone, because a per-member matrix would be unreadable."""

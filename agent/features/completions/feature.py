@@ -3,22 +3,22 @@
 import asyncio
 from functools import partial
 
-from agent.browser.tokens import verify
-from agent.chat.characters.catalog import Catalog, Character, load_character
-from agent.chat.completions.api import CompletionsApi
-from agent.chat.completions.model_call import ModelProxy
-from agent.chat.completions.prompt import BYTES_PER_TOKEN
-from agent.chat.completions.turn import Turn
-from agent.chat.completions_config import CompletionsConfig
-from agent.chat.memory_page import endpoints as memory_endpoints
-from agent.chat.memory_page.api import MemoryApi
-from agent.chat.model_server import ModelServer
 from agent.features.api.spec import API
 from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.listener_context import EGRESS
 from agent.proxy.telemetry import explain
+from agent.roleplay.browser.tokens import verify
+from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
+from agent.roleplay.chat.completions.api import CompletionsApi
+from agent.roleplay.chat.completions.model_call import ModelProxy
+from agent.roleplay.chat.completions.prompt import BYTES_PER_TOKEN
+from agent.roleplay.chat.completions.turn import Turn
+from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.memory_page import endpoints as memory_endpoints
+from agent.roleplay.chat.memory_page.api import MemoryApi
+from agent.roleplay.chat.model_server import ModelServer
 from agent.runtime.api.typed import TypedRoutes
 from agent.runtime.token_clock import TokenClock
 from pilotfish.cards import CardError

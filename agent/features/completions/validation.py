@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
-from agent.chat.completions_config import CompletionsConfig
 from agent.framework.config import Settings
 from agent.framework.upstream_url import is_routed
+from agent.roleplay.chat.completions_config import CompletionsConfig
 
 NAME_LENGTH_MAX: Final = 200
 

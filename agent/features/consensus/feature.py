@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from agent.cluster.discovery import parse_place
 from agent.cluster.identity import WILDCARDS, advertised
+from agent.cluster.swim.members import place_of
+from agent.cluster.swim.messages import Place
 from agent.consensus import health_text, member_state
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.machine.registry import Registry
 from agent.consensus.service import Consensus
 from agent.consensus.state.api import StateApi
 from agent.consensus.status import GroupHealthStatus
-from agent.core.control.components import CommandsReport, ConsensusReport
 from agent.core.host_port import host_and_port
-from agent.core.swim.members import place_of
-from agent.core.swim.messages import Place
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.global_metrics import global_metrics
@@ -25,11 +25,11 @@ from agent.features.consensus.group_metrics import consensus_metrics, has_leader
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, GROUP_REPORTS, HIERARCHY, STATE
 from agent.features.consensus.state_metrics import state_metrics
 from agent.features.control.spec import CONTROL
+from agent.fleet.control.core.components import CommandsReport, ConsensusReport
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.runtime.discovery import parse_place
-from agent.runtime.transport.tls import MutualTls, TlsFiles
+from agent.runtime.tls.mutual import MutualTls, TlsFiles
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -53,8 +53,8 @@ class ConsensusFeature(Feature):
             control.report("commands", self._commands_report)
         node = agent.require(CLUSTER)
         if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
+            from agent.consensus.hierarchy.retired_regions import announce_retired_regions
             from agent.consensus.state.retired_regions import RetiredRegions
-            from agent.features.consensus.retirement import announce_retired_regions
 
             self._retirement = asyncio.create_task(announce_retired_regions(node, RetiredRegions(global_state)))
 

@@ -7,9 +7,9 @@ from agent.consensus.wal.interfaces import SYNC_BUCKETS_S
 from agent.framework.metrics import Buckets, Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
+    from agent.cluster.gossip.facts import GroupHealth
     from agent.consensus.lifecycle import Membership
     from agent.consensus.service import Consensus
-    from agent.core.gossip.facts import GroupHealth
     from agent.runtime.peers.transport import PeerTransport
 
 MODES: Final = ("ordered", "fast", "byzantine")

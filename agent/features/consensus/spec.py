@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from agent.consensus.hierarchy.service import Hierarchy
     from agent.consensus.service import Consensus
     from agent.consensus.state.api import StateApi
-    from agent.core.control.components import ConsensusReport
+    from agent.fleet.control.core.components import ConsensusReport
     from agent.framework.config import Settings
 
 CONSENSUS: ServiceKey[Consensus] = ServiceKey("consensus")
@@ -66,7 +66,7 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     from agent.consensus.modes.core.adviser import parse as parse_adviser
     from agent.consensus.validate import problems as consensus_problems
     from agent.core.models.forest import ModelError
-    from agent.framework.addresses import parse_address
+    from agent.proxy.addresses import parse_address
 
     config = settings.consensus
     assert config is not None
@@ -77,7 +77,7 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
         except OSError as error:
             found.append(("model", f"{config.model}: {error.strerror or error}"))
         except ModelError as error:
-            found.append(("model", f"{config.model}: no model (python -m agent.ml.tune --out FILE makes one): {error}"))
+            found.append(("model", f"{config.model}: no model (a checkout's `python -m tests.simulators.tune` makes one): {error}"))
     binds = [("", config.bind, config.advertise)]
     if config.hierarchy is not None:
         binds.append(("hierarchy.", config.hierarchy.bind, config.hierarchy.advertise))

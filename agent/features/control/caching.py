@@ -2,11 +2,11 @@
 
 from collections import Counter
 
-from agent.core.control.components import CachingReport
 from agent.features.objects.spec import OBJECTS
 from agent.features.prefetch.spec import PREFETCHER
 from agent.features.shared_cache.spec import SHARED_CACHE
 from agent.features.tiers.spec import TIERS
+from agent.fleet.control.core.components import CachingReport
 from agent.framework.context import AgentContext
 
 

@@ -8,32 +8,32 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from agent import __version__
+from agent.cluster.discovery import parse_place
+from agent.cluster.swim.messages import Place
 from agent.consensus.gossip_directory import GossipDirectory
-from agent.control.client import ControlClient, Identity
-from agent.control.document_cache import DocumentCache
-from agent.core.control import topics
-from agent.core.control.sections import ApplicationMetrics, ReplicaReport
-from agent.core.routing.shift import CHECK_COMMAND
-from agent.core.swim.messages import Place
 from agent.features.cluster.spec import CLUSTER, MESH
-from agent.features.control.application_health import ApplicationHealth
-from agent.features.control.application_usage import ApplicationUsage
 from agent.features.control.metrics import control_metrics
 from agent.features.control.reports import Reports
 from agent.features.control.spec import CONTROL
-from agent.features.control.tallies import Tallies
-from agent.features.control.traffic_shifts import TrafficShifts
-from agent.features.control.waking import WakingServices
+from agent.fleet.control.application_health import ApplicationHealth
+from agent.fleet.control.application_usage import ApplicationUsage
+from agent.fleet.control.client import ControlClient, Identity
+from agent.fleet.control.core import topics
+from agent.fleet.control.core.sections import ApplicationMetrics, ReplicaReport
+from agent.fleet.control.document_cache import DocumentCache
+from agent.fleet.control.tallies import Tallies
+from agent.fleet.control.traffic_shifts import TrafficShifts
+from agent.fleet.control.waking import WakingServices
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext, LoadReport
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
-from agent.runtime.discovery import parse_place
+from agent.proxy.routing.shift import CHECK_COMMAND
 from agent.runtime.resource_usage import ResourceUsage
 
 if TYPE_CHECKING:
-    from agent.control.config import ControlConfig
+    from agent.fleet.control.config import ControlConfig
 
 FIRST_DOCUMENTS_S: Final = 3.0
 """How long a new agent reports not ready while it waits for its first documents."""

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.control.client import ControlClient
+    from agent.fleet.control.client import ControlClient
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -5,16 +5,16 @@ from collections.abc import Callable
 from time import monotonic, perf_counter
 from typing import Final
 
-from agent.core.control.components import CachingReport
-from agent.core.control.health import PerformanceTargets
-from agent.core.control.latency import Latencies, pack, quantile_s
-from agent.core.control.sections import CacheReport, Configuration, FirstBytes, ReplicaReport, ServiceReport, State, Vitals
-from agent.core.routing.cluster import Cluster
+from agent.core.latency import Latencies, pack, quantile_s
 from agent.features.control.caching import caching_report, usable_layers
 from agent.features.control.spec import CONTROL
+from agent.fleet.control.core.components import CachingReport
+from agent.fleet.control.core.health import PerformanceTargets
+from agent.fleet.control.core.sections import CacheReport, Configuration, FirstBytes, ReplicaReport, ServiceReport, State, Vitals
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
-from agent.framework.load import waiting
+from agent.proxy.load import waiting
+from agent.proxy.routing.cluster import Cluster
 from agent.proxy.telemetry.counters import CLASSES, HIT, HUNG, LATENCY_BOUNDS_S, LOCAL, MISS, REVALIDATED, SHARED, STALE, ServiceCounters
 from agent.runtime.resource_usage import ProcessUsage
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.control.client import ControlClient
+    from agent.fleet.control.client import ControlClient
     from agent.framework.config import Settings
 
 CONTROL: ServiceKey[ControlClient] = ServiceKey("control")
@@ -26,14 +26,14 @@ SPEC = FeatureSpec(
     },
     secrets=("control.security.keys.*",),
     status={"control": None},
-    openapi="agent.control.status",
+    openapi="agent.fleet.control.status",
     metrics="agent.features.control.metrics:METRICS",
 )
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.control.config import control_problems
-    from agent.framework.addresses import parse_address
+    from agent.fleet.control.config import control_problems
+    from agent.proxy.addresses import parse_address
 
     config = settings.control
     assert config is not None

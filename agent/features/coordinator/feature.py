@@ -6,22 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cluster.identity import advertised
 from agent.consensus.gossip_directory import GossipDirectory
-from agent.coordinator.agents import AgentsPart
-from agent.coordinator.audit import Audit
-from agent.coordinator.config import CoordinatorConfig
-from agent.coordinator.console.server import ConsolePart
-from agent.coordinator.etcd_compaction import EtcdCompactionPart
-from agent.coordinator.fleet import Fleet
-from agent.coordinator.models import ModelsPart
-from agent.coordinator.part import Context, Part
-from agent.coordinator.rollouts.api import rollouts_part
-from agent.coordinator.scaling.api import scaling_part
-from agent.coordinator.service import Coordinator
-from agent.coordinator.shards.api import shards_part
-from agent.coordinator.store.factory import make_store
-from agent.coordinator.stream import AgentStream
-from agent.coordinator.tls import WorkloadApiTls
-from agent.core.control.lease import Timings
 from agent.core.host_port import host_and_port
 from agent.features.access.spec import SYSTEM_TOKEN
 from agent.features.api.spec import API
@@ -29,6 +13,23 @@ from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GROUP_REPORTS
 from agent.features.coordinator.metrics import coordinator_metrics
 from agent.features.coordinator.spec import COORDINATOR
+from agent.fleet.control.core.lease import Timings
+from agent.fleet.coordinator.agents import AgentsPart
+from agent.fleet.coordinator.audit import Audit
+from agent.fleet.coordinator.config import CoordinatorConfig
+from agent.fleet.coordinator.console.server import ConsolePart
+from agent.fleet.coordinator.etcd_compaction import EtcdCompactionPart
+from agent.fleet.coordinator.fleet import Fleet
+from agent.fleet.coordinator.models import ModelsPart
+from agent.fleet.coordinator.part import Context, Part
+from agent.fleet.coordinator.rollouts.api import rollouts_part
+from agent.fleet.coordinator.scaling.api import scaling_part
+from agent.fleet.coordinator.service import Coordinator
+from agent.fleet.coordinator.shards.api import shards_part
+from agent.fleet.coordinator.store.factory import make_store
+from agent.fleet.coordinator.stream import AgentStream
+from agent.fleet.coordinator.tls import WorkloadApiTls
+from agent.framework.build import describe
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
@@ -36,11 +37,10 @@ from agent.framework.metrics import Families
 from agent.framework.spec import FeatureSpec, resolve
 from agent.framework.stream_security import secured
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
-from agent.runtime.build import describe
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:
-    from agent.coordinator.config import CoordinatorAgents
+    from agent.fleet.coordinator.config import CoordinatorAgents
 
 
 class CoordinatorFeature(Feature):

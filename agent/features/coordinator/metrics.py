@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import COUNTER, GAUGE, Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.coordinator.service import Coordinator
+    from agent.fleet.coordinator.service import Coordinator
     from agent.runtime.peers.transport import PeerTransport
 
 

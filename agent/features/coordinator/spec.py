@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.coordinator.service import Coordinator
+    from agent.fleet.coordinator.service import Coordinator
     from agent.framework.config import Settings
 
 COORDINATOR: ServiceKey[Coordinator] = ServiceKey("coordinator")
@@ -36,10 +36,10 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.coordinator.validate import prefix_problems
-    from agent.coordinator.validate import problems as coordinator_problems
     from agent.core.security import on_loopback, security_problems
-    from agent.framework.addresses import parse_address
+    from agent.fleet.coordinator.validate import prefix_problems
+    from agent.fleet.coordinator.validate import problems as coordinator_problems
+    from agent.proxy.addresses import parse_address
 
     config = settings.coordinator
     assert config is not None

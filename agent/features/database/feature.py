@@ -10,10 +10,10 @@ from agent.database.watcher import watch_map
 from agent.features.coordinator.spec import COORDINATOR
 from agent.features.database import metrics
 from agent.features.database.status import RouterStatus
-from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.addresses import parse_address
 
 if TYPE_CHECKING:
     from agent.database.admin.supervisor import Supervisor

@@ -7,9 +7,6 @@ from typing import TYPE_CHECKING
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.store.interfaces import Term
-from agent.core.control.health import Finding
 from agent.core.schema import (
     Schema,
     operation,
@@ -17,6 +14,9 @@ from agent.core.schema import (
 )
 from agent.core.text import plural
 from agent.database.messages import DatabaseStatus
+from agent.fleet.control.core.health import Finding
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.store.interfaces import Term
 
 if TYPE_CHECKING:
     from agent.database.admin.supervisor import Supervisor

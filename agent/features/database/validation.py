@@ -6,8 +6,8 @@ from importlib.util import find_spec
 
 from agent.database.config import DatabaseConfig
 from agent.database.postgres.url import parse_url
-from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
+from agent.proxy.addresses import parse_address
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:

@@ -10,22 +10,22 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from agent.control.document_cache import DocumentCache
-from agent.core.discovery.messages import HOST_LENGTH_MAX, POD, Declaration, Resolution, ServiceInfo
 from agent.core.layered import Layered, mark_explicit, merge
 from agent.core.pod_environment import SERVICES_VARIABLE
-from agent.core.routing.config import Service, TrafficPolicy
-from agent.core.routing.endpoint import EndpointSpec
 from agent.features.control.spec import CONTROL
 from agent.features.discovery import metrics
-from agent.features.discovery.client import DiscoveryClient, Lookup
-from agent.features.discovery.mesh import MeshDialer
-from agent.features.discovery.own_services import OwnServices
-from agent.features.discovery.routes import Routes
 from agent.features.identity.spec import ISSUER_TRUST, POD_CALLERS
+from agent.fleet.control.document_cache import DocumentCache
+from agent.fleet.discovery.client import DiscoveryClient, Lookup
+from agent.fleet.discovery.mesh import MeshDialer
+from agent.fleet.discovery.messages import HOST_LENGTH_MAX, POD, Declaration, Resolution, ServiceInfo
+from agent.fleet.discovery.own_services import OwnServices
+from agent.fleet.discovery.routes import Routes
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.routing.config import Service, TrafficPolicy
+from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.upstream.dialer import Destination
 from agent.runtime import outbound
 
@@ -92,7 +92,7 @@ class DiscoveryFeature(Feature):
             self.agent.require(CONTROL).report("declarations", self._declarations)
         name = None
         if trust := self.agent.get(ISSUER_TRUST):
-            from agent.core.identity.authority import ISSUER_NAME  # imports cryptography
+            from agent.fleet.identity.authority import ISSUER_NAME  # imports cryptography
 
             name = ISSUER_NAME
             self._client.own_pod = self.agent.get(POD_CALLERS)  # only from a server that the CA vouches for

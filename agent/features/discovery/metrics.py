@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.features.discovery.client import DiscoveryClient
-    from agent.features.discovery.routes import Routes
+    from agent.fleet.discovery.client import DiscoveryClient
+    from agent.fleet.discovery.routes import Routes
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -22,7 +22,7 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.framework.addresses import parse_address
+    from agent.proxy.addresses import parse_address
 
     config = settings.discovery
     found = []

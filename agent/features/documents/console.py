@@ -5,11 +5,11 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.record import live_reports
-from agent.coordinator.report import Section
 from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.documents.stats import ReplicaStatus
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.record import live_reports
+from agent.fleet.coordinator.report import Section
 
 ROWS_MAX: Final = 200
 SECTION: Final = Section("documents", ReplicaStatus)

@@ -5,18 +5,18 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.cluster.config import ClusterDiscovery
+from agent.cluster.discovery import parse_place
+from agent.cluster.gossip.facts import RegionEndpoint
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.cluster.node import ClusterNode
+from agent.cluster.swim.members import place_of
 from agent.consensus.gossip_directory import GossipDirectory
-from agent.core.gossip.facts import RegionEndpoint
 from agent.core.security import StreamSecurity
-from agent.core.swim.members import place_of
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.members import MemberGuard
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.replication.streams import peer_name
 from agent.framework.stream_security import secured
-from agent.runtime.discovery import parse_place
 from agent.runtime.ticks import until_tick
 
 GROUP: Final = "pilotfish.documents"

@@ -23,7 +23,6 @@ from agent.documents.stats import DocumentStats, ReplicaStatus
 from agent.documents.status import Status, client_status
 from agent.documents.storage.database import Database
 from agent.documents.store import JOINING
-from agent.events import endpoints as events
 from agent.features.access.spec import MEMBER_GUARD
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
@@ -33,11 +32,12 @@ from agent.features.documents import metrics, spec
 from agent.features.documents.extensions import EXTENSIONS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.rooms.storage.documents import YjsDocuments
+from agent.roleplay.events import endpoints as events
+from agent.roleplay.rooms.storage.documents import YjsDocuments
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.events.service import Webhooks
+    from agent.roleplay.events.service import Webhooks
 
 HAND_OVER_S: Final = 5.0
 RELEASE_S: Final = 3.0
@@ -103,7 +103,7 @@ class DocumentsFeature(Feature):
         from agent.documents.api.queries import QueryApi
         from agent.documents.api.subjects import SubjectApi
         from agent.documents.upkeep.periodic import Upkeep
-        from agent.events.resend import ResendApi
+        from agent.roleplay.events.resend import ResendApi
 
         agent, config = self.agent, service.config
         status = self._status = Status(service)
@@ -124,7 +124,7 @@ class DocumentsFeature(Feature):
 
             self._spawn(RegionRetirement(service, status, RetiredRegions(global_state).names).run())
         if config.webhooks:
-            from agent.events.service import Webhooks
+            from agent.roleplay.events.service import Webhooks
 
             self._webhooks = Webhooks(service, status, scanner, self._forwarder)
             self._spawn(self._webhooks.run())

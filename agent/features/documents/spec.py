@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from agent.documents.scanner import Scanner
     from agent.documents.service import DocumentService
     from agent.documents.subjects.external import ExternalStores
-    from agent.rooms.storage.documents import YjsDocuments
+    from agent.roleplay.rooms.storage.documents import YjsDocuments
 
 DOCUMENTS: ServiceKey[DocumentService] = ServiceKey("documents")
 """Published in `start`, unless the agent is a client."""

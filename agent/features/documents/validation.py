@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from importlib.util import find_spec
 
+from agent.cluster.discovery import parse_place
 from agent.documents.config import COLLECTION_NAME, COLLECTION_NAME_RULE, INDEX_FIELDS_MAX, LEVELS, DocumentCollection, DocumentsConfig
 from agent.documents.crdt.editor import EditError
 from agent.documents.crdt.operations import parse_path
+from agent.documents.destinations.config import destination_problems
 from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.resolvers import load_resolver
 from agent.framework.config import Settings
-from agent.runtime.destinations.config import destination_problems
-from agent.runtime.discovery import parse_place
 
 Problems = Iterator[tuple[str, str]]
 

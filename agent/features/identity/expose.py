@@ -5,12 +5,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
-from agent.core.routing.table import RouteTable
 from agent.features.tcp.spec import CONNECTIONS
-from agent.framework.addresses import parse_address
 from agent.framework.context import AgentContext
+from agent.proxy.addresses import parse_address
 from agent.proxy.authorization import Authorizer
 from agent.proxy.listener_context import INGRESS, ListenerContext
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.tcp.acceptor import Acceptor
 from agent.proxy.telemetry.counters import ListenerCounters
 

@@ -8,26 +8,26 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agent.core.identity.callers import combined_authorization, injected_callers
 from agent.core.identity.config import IdentityConfig
 from agent.core.pod_environment import UID_VARIABLE
 from agent.features.identity import metrics
 from agent.features.identity.expose import ExposedPorts
-from agent.features.identity.live_callers import LiveCallers
-from agent.features.identity.renewal import Renewal
 from agent.features.identity.spec import ISSUER_TRUST, POD_CALLERS
 from agent.features.identity.status import IdentityStatus
 from agent.features.tcp.spec import CONNECTIONS
+from agent.fleet.identity.callers import combined_authorization, injected_callers
+from agent.fleet.identity.live_callers import LiveCallers
+from agent.fleet.identity.renewal import Renewal
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.proxy.authorization import Authorizer
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.tcp.acceptor import Acceptor
+from agent.proxy.tls_contexts import WorkloadTls, offers_post_quantum
 from agent.proxy.upstream import liveness
 from agent.runtime.sockets import is_own_address
-from agent.runtime.tls.contexts import WorkloadTls, offers_post_quantum
-from agent.runtime.transport.tls import TlsFiles
+from agent.runtime.tls.mutual import TlsFiles
 
 
 class IdentityFeature(Feature):

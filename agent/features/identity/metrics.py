@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.features.identity.renewal import Renewal
+    from agent.fleet.identity.renewal import Renewal
     from agent.proxy.authorization import Authorizer
+    from agent.proxy.tls_contexts import WorkloadTls
     from agent.proxy.upstream.liveness import FlowStats
-    from agent.runtime.tls.contexts import WorkloadTls
 
 
 METRICS: Final[MetricDefinitions] = {}

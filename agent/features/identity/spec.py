@@ -44,7 +44,7 @@ SPEC = FeatureSpec(
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
     from agent.core.identity.policy import ANONYMOUS, pattern_problem
-    from agent.framework.addresses import parse_address
+    from agent.proxy.addresses import parse_address
 
     config = settings.identity
     assert config is not None

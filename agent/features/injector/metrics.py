@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.injector.discovery.server import DiscoveryServer
-    from agent.injector.issuer import Issuer
-    from agent.injector.server import WebhookStats
+    from agent.fleet.injector.discovery.server import DiscoveryServer
+    from agent.fleet.injector.issuer import Issuer
+    from agent.fleet.injector.server import WebhookStats
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -24,9 +24,9 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.framework.addresses import parse_address
-    from agent.injector.annotations import contradictions as injector_problems
-    from agent.injector.policy import enforce_problem
+    from agent.fleet.injector.annotations import contradictions as injector_problems
+    from agent.fleet.injector.policy import enforce_problem
+    from agent.proxy.addresses import parse_address
 
     config = settings.injector
     assert config is not None

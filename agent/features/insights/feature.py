@@ -9,20 +9,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from agent.coordinator.anomaly.incidents import Analyzer, Change
-from agent.coordinator.anomaly.observations import InsightsReport, Observation
-from agent.coordinator.anomaly.view import gauges, view
-from agent.coordinator.failure import pod_usage
-from agent.coordinator.failure.retry_storm import StormDetector
-from agent.coordinator.failure.trend import FAILURE_MODEL
 from agent.features.control.spec import CONTROL
 from agent.features.insights import metrics
-from agent.features.insights.advisor import Advisor
-from agent.features.insights.predictions import Predictions
 from agent.features.insights.retirement import Retirement
-from agent.features.insights.sampler import Sampler, totals
 from agent.features.insights.spec import INSIGHTS
-from agent.features.insights.status import AgentInsights
+from agent.fleet.coordinator.anomaly.incidents import Analyzer, Change
+from agent.fleet.coordinator.anomaly.observations import InsightsReport, Observation
+from agent.fleet.coordinator.anomaly.view import gauges, view
+from agent.fleet.coordinator.failure import pod_usage
+from agent.fleet.coordinator.failure.retry_storm import StormDetector
+from agent.fleet.coordinator.failure.trend import FAILURE_MODEL
+from agent.fleet.insights.advisor import Advisor
+from agent.fleet.insights.predictions import Predictions
+from agent.fleet.insights.sampler import Sampler, totals
+from agent.fleet.insights.status import AgentInsights
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -58,7 +58,7 @@ class InsightsFeature(Feature):
 
     async def start(self) -> None:
         if (control := self.agent.get(CONTROL)) is not None:
-            from agent.control.models import ModelClient
+            from agent.fleet.control.models import ModelClient
 
             self._predictions.client = ModelClient(control, FAILURE_MODEL)
             self._retirement = Retirement(self.agent, control)

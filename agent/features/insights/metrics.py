@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import COUNTER, GAUGE, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.coordinator.anomaly.observations import InsightsReport
-    from agent.coordinator.failure.retry_storm import StormDetector
-    from agent.features.insights.predictions import Predictions
+    from agent.fleet.coordinator.anomaly.observations import InsightsReport
+    from agent.fleet.coordinator.failure.retry_storm import StormDetector
+    from agent.fleet.insights.predictions import Predictions
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -4,12 +4,12 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from agent.coordinator.failure.budget import RetirementReport, member_report
 from agent.features.consensus.spec import CONSENSUS
+from agent.fleet.coordinator.failure.budget import RetirementReport, member_report
 from agent.framework.context import AgentContext
 
 if TYPE_CHECKING:
-    from agent.control.client import ControlClient
+    from agent.fleet.control.client import ControlClient
 
 POLL_S: Final = 0.1
 

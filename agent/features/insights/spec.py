@@ -27,7 +27,7 @@ SPEC = FeatureSpec(
         "insights": ("agent.cli.commands.insights", "show incidents, predicted failures, advice, the service map and models"),
         "analyze": ("agent.cli.commands.analyze", "find anomalies and root causes in exported metrics"),
     },
-    coordinator_parts=("agent.coordinator.insights.analysis:InsightsPart", "agent.coordinator.insights.recovery:RecoveryPart"),
+    coordinator_parts=("agent.fleet.coordinator.insights.analysis:InsightsPart", "agent.fleet.coordinator.insights.recovery:RecoveryPart"),
 )
 
 

@@ -6,13 +6,13 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.record import live_reports
-from agent.coordinator.report import Section
-from agent.core.control.health import Finding
+from agent.cluster.network.status import GatewayStatus
 from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
 from agent.core.text import plural
-from agent.network.status import GatewayStatus
+from agent.fleet.control.core.health import Finding
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.record import live_reports
+from agent.fleet.coordinator.report import Section
 
 SECTION: Final = Section("network", GatewayStatus)
 

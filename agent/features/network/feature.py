@@ -2,6 +2,12 @@
 
 import msgspec
 
+from agent.cluster.discovery import parse_place
+from agent.cluster.network.core.limits import GatewayLimits
+from agent.cluster.network.gateway import Gateway
+from agent.cluster.network.router import Router
+from agent.cluster.network.status import gateway_status
+from agent.cluster.network.transport import Credentials
 from agent.core.security import StreamSecurity, key_bytes
 from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
@@ -11,12 +17,6 @@ from agent.framework.feature import Feature
 from agent.framework.keyring import KeyringFile
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
-from agent.network.core.limits import GatewayLimits
-from agent.network.gateway import Gateway
-from agent.network.router import Router
-from agent.network.status import gateway_status
-from agent.network.transport import Credentials
-from agent.runtime.discovery import parse_place
 from agent.runtime.peers.redirects import REDIRECTS
 
 

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from agent.cluster.network.core.windows import SEGMENT_BYTES
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
-from agent.network.core.windows import SEGMENT_BYTES
 
 if TYPE_CHECKING:
-    from agent.network.gateway import Gateway
-    from agent.network.link import RegionLink
+    from agent.cluster.network.gateway import Gateway
+    from agent.cluster.network.link import RegionLink
 
 
 def _paths(gateway: Gateway) -> Iterator[tuple[tuple[str, str], bool]]:

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
+from agent.cluster.discovery import parse_place
+from agent.cluster.network.config import BUILT_IN_CLASSES, NetworkConfig
 from agent.core.identity.policy import pattern_problem
 from agent.core.security import StreamSecurity, security_problems
 from agent.framework.config import Settings
-from agent.network.config import BUILT_IN_CLASSES, NetworkConfig
-from agent.runtime.discovery import parse_place
 
 Problems = Iterator[tuple[str, str]]
 BANDWIDTH_MIN: Final = 16_000

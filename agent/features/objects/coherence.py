@@ -4,20 +4,20 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from agent.core.objects.guards import Guards
+from agent.cache.objects.coherence import Coherence, Watch
+from agent.cache.objects.core.guards import Guards
+from agent.cache.objects.placement import Placement
+from agent.cache.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
+from agent.cache.objects.service import ObjectService
 from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.consensus.spec import STATE
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
-from agent.objects.coherence import Coherence, Watch
-from agent.objects.placement import Placement
-from agent.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
-from agent.objects.service import ObjectService
 
 if TYPE_CHECKING:
+    from agent.cache.objects.core.config import ObjectsConfig
+    from agent.cache.redis.tier import RedisTier
     from agent.cluster.node import ClusterNode
-    from agent.core.objects.config import ObjectsConfig
-    from agent.runtime.redis.tier import RedisTier
 
 
 def start_coherence(agent: AgentContext, config: ObjectsConfig, service: ObjectService, region: str, origin: str) -> Coherence:
@@ -64,8 +64,8 @@ def _has_regions(node: ClusterNode) -> bool:
 
 
 def _watch(agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tier: RedisTier) -> Watch:
-    from agent.runtime.redis.tracking import Tracker
-    from agent.runtime.redis.untracking import Untracker
+    from agent.cache.redis.tracking import Tracker
+    from agent.cache.redis.untracking import Untracker
 
     tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat, lambda names: coherence.changed(watch, names))
     tracker.on_refused = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
@@ -77,7 +77,7 @@ def _watch(agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tie
 def _join_regions(
     agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tiers: dict[str, RedisTier], region: str, origin: str
 ) -> None:
-    from agent.runtime.redis.sweep import sweep
+    from agent.cache.redis.sweep import sweep
 
     l3 = tiers["l3"]
     stats = coherence.stream_stats = StreamStats()

@@ -6,8 +6,8 @@ from agent.features.objects.status import CoherenceStatus
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.objects.coherence import Coherence
-    from agent.runtime.redis.tracking import Tracker
+    from agent.cache.objects.coherence import Coherence
+    from agent.cache.redis.tracking import Tracker
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -4,6 +4,9 @@ import os
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
+from agent.cache.objects import endpoints
+from agent.cache.objects.api import ObjectsApi
+from agent.cache.objects.service import ObjectService
 from agent.features.api.spec import API
 from agent.features.objects.coherence import start_coherence
 from agent.features.objects.coherence_metrics import coherence_metrics, coherence_row
@@ -14,13 +17,10 @@ from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.objects import endpoints
-from agent.objects.api import ObjectsApi
-from agent.objects.service import ObjectService
 
 if TYPE_CHECKING:
-    from agent.core.objects.config import ObjectsConfig
-    from agent.objects.coherence import Coherence
+    from agent.cache.objects.coherence import Coherence
+    from agent.cache.objects.core.config import ObjectsConfig
     from agent.runtime.api.server import ApiServer
 
 ORIGIN_BYTES: Final = 48
@@ -67,7 +67,7 @@ def start_objects(agent: AgentContext, config: ObjectsConfig, server: ApiServer)
     if config.hot.keys:
         start_hot(agent, config.hot, service)
     if config.ahead is not None:
-        from agent.objects.prefetch import ObjectPrefetcher
+        from agent.cache.objects.prefetch import ObjectPrefetcher
 
         ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
         service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))

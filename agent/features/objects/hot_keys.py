@@ -2,17 +2,17 @@
 
 from typing import TYPE_CHECKING, Final
 
+from agent.cache.objects.hot import HotObjects
 from agent.cluster.member_queries import hot_object_rates
 from agent.features.cluster.spec import CLUSTER
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
-from agent.objects.hot import HotObjects
 from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
+    from agent.cache.objects.core.config import HotConfig
+    from agent.cache.objects.service import ObjectService
     from agent.cluster.node import ClusterNode
-    from agent.core.objects.config import HotConfig
-    from agent.objects.service import ObjectService
 
 POLL_S: Final = 1.0
 MEMBERS_SCANNED_PER_S: Final = 500

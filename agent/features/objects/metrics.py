@@ -7,9 +7,9 @@ from agent.features.objects.status import ObjectsStatus
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.core.objects.store import ObjectStore
-    from agent.objects.service import ObjectService
-    from agent.objects.stats import NamespaceStats
+    from agent.cache.objects.core.store import ObjectStore
+    from agent.cache.objects.service import ObjectService
+    from agent.cache.objects.stats import NamespaceStats
 
 
 METRICS: Final[MetricDefinitions] = {}

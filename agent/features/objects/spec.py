@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
+    from agent.cache.objects.service import ObjectService
     from agent.framework.config import Settings
-    from agent.objects.service import ObjectService
 
 OBJECTS: ServiceKey[ObjectService] = ServiceKey("objects")
 """Published in `start`."""
@@ -27,7 +27,7 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.core.objects.validate import problems as object_problems
+    from agent.cache.objects.core.validate import problems as object_problems
 
     config = settings.objects
     assert config is not None

@@ -5,14 +5,14 @@ import json
 from base64 import b64decode
 from typing import Any, Final
 
+from agent.cache.objects.core import version as v
+from agent.cache.objects.core.version import Version, VersionError
+from agent.cache.objects.interfaces import Refused
 from agent.consensus.machine.commands import MOD_REVISION, Check, Put
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.state.api import StateApi
 from agent.consensus.state.remote_reads import ReadResponse
-from agent.core.objects import version as v
-from agent.core.objects.version import Version, VersionError
-from agent.objects.interfaces import Refused
 from agent.runtime.api.errors import ApiError
 
 PREFIX: Final = b"pilotfish/objects/"

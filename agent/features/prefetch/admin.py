@@ -7,7 +7,7 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, error_response
-from agent.core.prefetch.status import PrefetchModel, PrefetchSamples
+from agent.cache.prefetch.status import PrefetchModel, PrefetchSamples
 from agent.features.objects.spec import OBJECTS
 from agent.features.prefetch.metrics import OBJECTS_LABEL
 from agent.features.prefetch.spec import PREFETCHER
@@ -27,7 +27,7 @@ class PrefetchApi(AdminApi):
         return web.json_response(found)
 
     async def samples(self, request: web.Request) -> web.StreamResponse:
-        from agent.core.prefetch.samples import FEATURES
+        from agent.cache.prefetch.samples import FEATURES
 
         service = request.query.get("service", "")
         prefetcher = self.agent.get(PREFETCHER)
@@ -47,8 +47,8 @@ class PrefetchApi(AdminApi):
         return response
 
     async def model(self, request: web.Request) -> web.StreamResponse:
+        from agent.cache.prefetch.model import parse
         from agent.core.models.forest import ModelError
-        from agent.core.prefetch.model import parse
 
         service = request.query.get("service", "")
         prefetcher = self.agent.get(PREFETCHER)

@@ -9,7 +9,7 @@ from agent.framework.context import AgentContext
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.core.prefetch.planner import Planner
+    from agent.cache.prefetch.planner import Planner
 
 OBJECTS_LABEL: Final = "objects:"
 """The `service` label value used for the object cache."""

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from agent.core.prefetch.status import PrefetchModel, PrefetchSamples, PrefetchStatus
+from agent.cache.prefetch.status import PrefetchModel, PrefetchSamples, PrefetchStatus
 from agent.core.schema import operation, response_schemas
 
 COMPONENTS: Final = response_schemas(PrefetchModel, PrefetchSamples, Prefetch=dict[str, PrefetchStatus])

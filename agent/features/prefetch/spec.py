@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.core.cache.config import PrefetchPolicy
+    from agent.cache.http.config import PrefetchPolicy
     from agent.framework.config import Settings
     from agent.proxy.cache.prefetch import Prefetcher
 
@@ -15,7 +15,7 @@ PREFETCHER: ServiceKey[Prefetcher] = ServiceKey("prefetcher")
 
 def policies(settings: Settings) -> dict[str, PrefetchPolicy]:
     """Return each service's prefetch policy: its own, or else the first one among its routes."""
-    from agent.core.routing.effective import cache_policies  # most commands import the spec but read no config
+    from agent.proxy.routing.effective import cache_policies  # most commands import the spec but read no config
 
     found = {}
     for name, service in settings.services.items():
@@ -49,8 +49,8 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
     """Return (config path, message) for each model that cannot be loaded."""
     from pathlib import Path
 
+    from agent.cache.prefetch.model import parse
     from agent.core.models.forest import ModelError
-    from agent.core.prefetch.model import parse
 
     found = []
     for name, policy in policies(settings).items():

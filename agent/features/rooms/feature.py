@@ -3,10 +3,6 @@
 import asyncio
 from functools import partial
 
-from agent.browser import api as user_tokens
-from agent.browser.gateway import UserGateway
-from agent.browser.issuing import RemoteIssuer, serve_orders
-from agent.core.control.components import RoomsReport
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.features.access.spec import MEMBER_GUARD, USER_AUDIT
 from agent.features.api.spec import API
@@ -14,13 +10,17 @@ from agent.features.control.spec import CONTROL
 from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENTS, YJS_DOCUMENTS
 from agent.features.rooms import metrics
 from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
+from agent.fleet.control.core.components import RoomsReport
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.rooms import api as rooms_api
-from agent.rooms import management
-from agent.rooms.browser import BrowserListener
-from agent.rooms.config import RoomsConfig
-from agent.rooms.hub import RoomHub
+from agent.roleplay.browser import api as user_tokens
+from agent.roleplay.browser.gateway import UserGateway
+from agent.roleplay.browser.issuing import RemoteIssuer, serve_orders
+from agent.roleplay.rooms import api as rooms_api
+from agent.roleplay.rooms import management
+from agent.roleplay.rooms.browser import BrowserListener
+from agent.roleplay.rooms.config import RoomsConfig
+from agent.roleplay.rooms.hub import RoomHub
 from agent.runtime.api.server import ListenError
 from agent.runtime.api.typed import TypedRoutes
 

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.browser.gateway import UserGateway
-    from agent.rooms.hub import RoomHub
+    from agent.roleplay.browser.gateway import UserGateway
+    from agent.roleplay.rooms.hub import RoomHub
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -6,9 +6,9 @@ from functools import partial
 from typing import Final
 
 from agent.documents.yjs.versions import RoomVersion
-from agent.rooms.interfaces import CloseCode, RoomError, Subscriber
-from agent.rooms.storage.documents import Following, YjsDocuments
-from agent.rooms.storage.entries import COLLECTION
+from agent.roleplay.rooms.interfaces import CloseCode, RoomError, Subscriber
+from agent.roleplay.rooms.storage.documents import Following, YjsDocuments
+from agent.roleplay.rooms.storage.entries import COLLECTION
 from agent.runtime.api.errors import ApiError
 
 _RELAYED: Final = b"\0"

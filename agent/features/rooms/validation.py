@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from agent.framework.addresses import parse_address
 from agent.framework.config import Settings
-from agent.rooms.config import RoomsBrowserConfig
+from agent.proxy.addresses import parse_address
+from agent.roleplay.rooms.config import RoomsBrowserConfig
 
 SECRET_CHARACTERS_MIN: Final = 32
 SIZES: Final = range(1024, 64 * 1024 * 1024 + 1)

@@ -6,7 +6,7 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.core.routing.decision import RouteRequest, decide
+from agent.proxy.routing.decision import RouteRequest, decide
 
 INFERENCE: Final = "ai_inference"
 

@@ -6,9 +6,6 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.record import live_reports
-from agent.coordinator.report import Section
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import (
     Schema,
@@ -16,6 +13,9 @@ from agent.core.schema import (
     response_schemas,
 )
 from agent.features.routing.model import BALANCING_MODEL
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.record import live_reports
+from agent.fleet.coordinator.report import Section
 from agent.proxy.inference.core.summary import ModelReport, ModelSummary, summarize
 
 SECTION: Final = Section("inference", list[ModelReport])

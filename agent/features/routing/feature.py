@@ -3,21 +3,21 @@
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
-from agent.core.control.components import EndpointPrediction
-from agent.core.routing.predictive.cluster import PredictiveCluster
-from agent.core.routing.predictive.estimator import EndpointStats
 from agent.features.control.spec import CONTROL
 from agent.features.routing import metrics
 from agent.features.routing.model import BALANCING_MODEL, sample, score
 from agent.features.tiers.spec import TIERS
+from agent.fleet.control.core.components import EndpointPrediction
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.routing.predictive.estimator import EndpointStats
 
 if TYPE_CHECKING:
-    from agent.control.models import ModelClient
     from agent.features.routing.model_traffic import ModelTraffic
-    from agent.features.routing.shared_limits import RedisLimits
+    from agent.fleet.control.models import ModelClient
+    from agent.proxy.upstream.shared_limits import RedisLimits
 
 ENDPOINTS_PER_TICK: Final = 32
 """Bounds the time spent on the model in one event-loop iteration."""
@@ -33,7 +33,7 @@ class RoutingFeature(Feature):
 
     async def start(self) -> None:
         if tiers := self.agent.get(TIERS):
-            from agent.features.routing.shared_limits import RedisLimits
+            from agent.proxy.upstream.shared_limits import RedisLimits
 
             self._limits = self.agent.path.shared_limits = RedisLimits(tiers[0])
 
@@ -93,7 +93,7 @@ class RoutingFeature(Feature):
             # Discovery or a reload can add such a service at any time.
             if not estimators or (control := self.agent.get(CONTROL)) is None:
                 return
-            from agent.control.models import ModelClient
+            from agent.fleet.control.models import ModelClient
 
             self._client = ModelClient(control, BALANCING_MODEL)
             control.report("balancing", self._report)

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.features.routing.shared_limits import RedisLimits
     from agent.proxy.inference.core.server_load import ServerLoad
     from agent.proxy.inference.core.stats import CallStats, ServiceStats
+    from agent.proxy.upstream.shared_limits import RedisLimits
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -4,8 +4,8 @@ from math import exp, log
 from typing import Final
 
 from agent.core.models.spec import Model, ModelSpec
-from agent.core.routing.predictive.estimator import EndpointStats, Prediction
-from agent.core.routing.predictive.load_report import REPORTED
+from agent.proxy.routing.predictive.estimator import EndpointStats, Prediction
+from agent.proxy.routing.predictive.load_report import REPORTED
 
 UNREPORTED: Final = -1.0
 CORRECTION_MAX: Final = 3.0

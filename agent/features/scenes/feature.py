@@ -8,10 +8,10 @@ from agent.features.api.spec import API
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.documents.spec import CHANGE_STREAMS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENTS, EXTERNAL_STORES
 from agent.framework.feature import Feature
+from agent.roleplay.scenes import api as scene_api
+from agent.roleplay.scenes.ordering import Ordering
+from agent.roleplay.scenes.service import Scenes
 from agent.runtime.api.typed import TypedRoutes
-from agent.scenes import api as scene_api
-from agent.scenes.ordering import Ordering
-from agent.scenes.service import Scenes
 
 
 class ScenesFeature(Feature):
@@ -19,7 +19,7 @@ class ScenesFeature(Feature):
         agent, server = self.agent, self.agent.require(API)
         self._tasks: list[asyncio.Task[None]] = []
         if requests := agent.get(DOCUMENT_REQUESTS):
-            from agent.scenes.storage import SceneStorage
+            from agent.roleplay.scenes.storage import SceneStorage
 
             SceneStorage(requests)
         states = {"local": agent.get(STATE), "global": agent.get(GLOBAL_STATE)}
@@ -43,7 +43,7 @@ class ScenesFeature(Feature):
         settings, forwarder = self.agent.settings, self.agent.get(DOCUMENT_FORWARDER)
         if forwarder is None:
             return Scenes(ordering, None)
-        from agent.scenes.documents import DocumentScenes
+        from agent.roleplay.scenes.documents import DocumentScenes
 
         assert settings.consensus is not None
         streams = self.agent.require(CHANGE_STREAMS)
@@ -55,7 +55,7 @@ class ScenesFeature(Feature):
         if external is None:
             return
         from agent.documents.subjects.external import ExternalStore
-        from agent.scenes.subjects import InlineSubjects, LocalInlineSubjects
+        from agent.roleplay.scenes.subjects import InlineSubjects, LocalInlineSubjects
 
         def identity(region: str) -> ExternalStore:
             return ExternalStore(f"{region or 'global'}/scenes in consensus", region)

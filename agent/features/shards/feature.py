@@ -1,7 +1,7 @@
 """Follows shard maps, and hands shards over before the agent leaves."""
 
 from agent.features.shards.metrics import shard_metrics
-from agent.features.shards.service import Sharding
+from agent.fleet.shards.service import Sharding
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families

@@ -6,7 +6,7 @@ from agent.core.placement.slots import SLOTS
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.features.shards.service import Sharding
+    from agent.fleet.shards.service import Sharding
     from agent.proxy.shards.shard_set import ShardSet
 
 

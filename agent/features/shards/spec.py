@@ -25,8 +25,8 @@ SPEC = FeatureSpec(
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
     """Return (config path, message) for each inconsistency."""
-    from agent.core.routing.keys import key_problem
     from agent.core.units import PLAIN_NAME
+    from agent.proxy.routing.keys import key_problem
 
     errors: list[tuple[str, str]] = []
     for name, service in [

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
-from agent.core.routing.breaker import STATE_NAMES
+from agent.core.breaker import STATE_NAMES
 from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
 from agent.features.shared_cache.spec import SHARED_CACHE
 from agent.features.shared_cache.status import SharedCacheStatus

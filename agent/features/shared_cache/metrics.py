@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.cluster.peer_cache.service import PeerCache
+    from agent.cache.peers.service import PeerCache
     from agent.features.shared_cache.service import SharedCache
     from agent.proxy.remote_cache.purges import ResponsePurges
     from agent.proxy.remote_cache.stats import RemoteCacheStats
@@ -90,13 +90,13 @@ _WARM_UP.gauge("pilotfish_warm_seconds", "Duration of cache warming", lambda war
 
 
 def _kind_name(kind: int) -> str:
-    from agent.core.peer_cache.messages import KINDS  # not loaded without a peer cache
+    from agent.cache.peers.core.messages import KINDS  # not loaded without a peer cache
 
     return KINDS[kind]
 
 
 def _outcome_name(code: int) -> str:
-    from agent.core.peer_cache.messages import OUTCOMES
+    from agent.cache.peers.core.messages import OUTCOMES
 
     return OUTCOMES[code]
 

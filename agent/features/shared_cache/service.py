@@ -5,31 +5,31 @@ import contextlib
 import random
 from typing import TYPE_CHECKING, Final
 
+from agent.cache.http.config import CachePolicy
+from agent.cache.http.rules import key_of
+from agent.cache.peers.owner import CacheSpace
+from agent.cache.peers.service import PeerCache
 from agent.cluster.config import ClusterWarm
+from agent.cluster.discovery import parse_place
+from agent.cluster.gossip.bloom import may_hold
+from agent.cluster.gossip.facts import HotKeys
 from agent.cluster.identity import WILDCARDS, advertised
-from agent.cluster.peer_cache.owner import CacheSpace
-from agent.cluster.peer_cache.service import PeerCache
-from agent.core.cache.config import CachePolicy
-from agent.core.cache.rules import key_of
-from agent.core.gossip.bloom import may_hold
-from agent.core.gossip.facts import HotKeys
+from agent.cluster.swim.members import place_of
+from agent.cluster.swim.messages import Place
 from agent.core.host_port import host_of, port_of
-from agent.core.swim.members import place_of
-from agent.core.swim.messages import Place
 from agent.features.objects.spec import OBJECTS
 from agent.features.shared_cache.status import WarmUpStatus
-from agent.features.shared_cache.warmup import CacheWarmer
 from agent.features.tiers.spec import TIERS
 from agent.framework.config import Settings
 from agent.framework.context import AgentContext
 from agent.proxy.remote_cache.hotlist import PLACE, HotList
 from agent.proxy.remote_cache.service import RemoteCache
 from agent.proxy.remote_cache.spaces import space_of
-from agent.runtime.discovery import parse_place
+from agent.proxy.remote_cache.warmup import CacheWarmer
 
 if TYPE_CHECKING:
+    from agent.cache.redis.interfaces import Tier
     from agent.cluster.node import ClusterNode
-    from agent.runtime.redis.interfaces import Tier
 
 DIGEST_MEMBERS_MAX: Final = 64
 """In larger fleets, a miss does not search the hot-key digests."""
@@ -93,8 +93,8 @@ class SharedCache:
             spaces: dict[str, CacheSpace] = dict(stores)
             objects = self._objects
             if objects is not None:
-                from agent.objects.peer_store import PeerObjectStore
-                from agent.objects.peers import SPACE, PeerTier
+                from agent.cache.objects.peer_store import PeerObjectStore
+                from agent.cache.objects.peers import SPACE, PeerTier
 
                 store = spaces[SPACE] = PeerObjectStore(objects)
                 objects.peers = objects.peers or PeerTier(self.fleet, int(self.peers.lease * 1000), store.on_wait_ended)

@@ -14,8 +14,8 @@ from agent.proxy.tcp.acceptor import ConnectionLayer
 from agent.proxy.tcp.refusals import can_check_servers
 from agent.proxy.tcp.shortcut import HttpShortcut
 from agent.proxy.telemetry.counters import INBOUND
-from agent.runtime.tls.contexts import HTTP_ALPN, ServerTls
-from agent.runtime.transport.tls import TlsFiles
+from agent.proxy.tls_contexts import HTTP_ALPN, ServerTls
+from agent.runtime.tls.mutual import TlsFiles
 
 
 class TcpFeature(Feature):

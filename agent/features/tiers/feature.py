@@ -1,6 +1,12 @@
 """Runs the Redis tiers and logs their breaker and topology changes."""
 
-from agent.core.objects.guards import Guards
+from agent.cache.objects.core.guards import Guards
+from agent.cache.redis.breaker import STATE_NAMES
+from agent.cache.redis.config import TiersConfig
+from agent.cache.redis.interfaces import TierError
+from agent.cache.redis.node import QUIET_S, Node
+from agent.cache.redis.tier import RedisTier
+from agent.cache.redis.tracking import Tracker
 from agent.features.coordinator.spec import COORDINATOR
 from agent.features.tiers.metrics import tier_metrics, tier_rows
 from agent.features.tiers.spec import TIERS
@@ -8,12 +14,6 @@ from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.runtime.log import Logger
-from agent.runtime.redis.breaker import STATE_NAMES
-from agent.runtime.redis.config import TiersConfig
-from agent.runtime.redis.interfaces import TierError
-from agent.runtime.redis.node import QUIET_S, Node
-from agent.runtime.redis.tier import RedisTier
-from agent.runtime.redis.tracking import Tracker
 
 
 class TiersFeature(Feature):

@@ -2,13 +2,13 @@
 
 from typing import TYPE_CHECKING, Final
 
-from agent.core.routing.breaker import STATE_NAMES
+from agent.core.breaker import STATE_NAMES
 from agent.features.tiers.status import NodeStatus, TierStatus
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.runtime.redis.node import Node
-    from agent.runtime.redis.tier import RedisTier
+    from agent.cache.redis.node import Node
+    from agent.cache.redis.tier import RedisTier
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -7,12 +7,12 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from agent.coordinator.part import Context, Part, Route
-from agent.coordinator.store.interfaces import Term
-from agent.core.rediscluster.plan import SlotMovePlan
+from agent.cache.redis.cluster.plan import SlotMovePlan
+from agent.cache.redis.config import TierRebalance, TiersConfig
+from agent.cache.redis.rebalancing import Rebalancer, RedisBalance
 from agent.core.schema import Schema, operation, response_schemas
-from agent.features.tiers.rebalancing import Rebalancer, RedisBalance
-from agent.runtime.redis.config import TierRebalance, TiersConfig
+from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.store.interfaces import Term
 
 
 class RedisStatus(msgspec.Struct):

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
+    from agent.cache.redis.tier import RedisTier
     from agent.framework.config import Settings
-    from agent.runtime.redis.tier import RedisTier
 
 TIERS: ServiceKey[list[RedisTier]] = ServiceKey("tiers")
 """Nearest first. Published in `setup`, so that other features can attach before the tiers connect."""
@@ -18,7 +18,7 @@ SPEC = FeatureSpec(
     stop_phase=StopPhase.CONNECTIONS,
     validate="agent.features.tiers.spec:validate",
     sections=("tiers",),
-    complete="agent.runtime.redis.urls:expand_tiers",
+    complete="agent.cache.redis.urls:expand_tiers",
     secrets=("tiers.*.password",),
     status={"tiers": []},
     openapi="agent.features.tiers.status",
@@ -29,7 +29,7 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.runtime.redis.validate import problems as tier_problems
+    from agent.cache.redis.validate import problems as tier_problems
 
     tiers = settings.tiers
     found = tier_problems(tiers)

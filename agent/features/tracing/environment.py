@@ -9,7 +9,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from agent.runtime.otlp.config import TracingConfig, problems
+from agent.proxy.otlp.config import TracingConfig, problems
 
 
 def apply(section: dict[str, Any], environ: Mapping[str, str]) -> list[str]:

@@ -8,10 +8,10 @@ from agent.features.tracing.metrics import tracing_metrics
 from agent.framework.config import Settings
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.otlp.exporter import Exporter
+from agent.proxy.otlp.wire import attribute
 from agent.proxy.telemetry.spans import SCHEMA, SpanMaker
 from agent.proxy.telemetry.tracer import Tracer
-from agent.runtime.otlp.exporter import Exporter
-from agent.runtime.otlp.wire import attribute
 
 
 class TracingFeature(Feature):

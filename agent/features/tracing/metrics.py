@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
-    from agent.runtime.otlp.exporter import Exporter
+    from agent.proxy.otlp.exporter import Exporter
 
 
 METRICS: Final[MetricDefinitions] = {}

@@ -24,7 +24,7 @@ SPEC = FeatureSpec(
 
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
-    from agent.runtime.otlp.config import problems as tracing_problems
+    from agent.proxy.otlp.config import problems as tracing_problems
 
     config = settings.tracing
     assert config is not None

@@ -6,11 +6,11 @@ All other responses are cached through a fill.
 from time import perf_counter
 from typing import Final
 
-from agent.core.cache.entry import Entry
-from agent.core.cache.invalidation import same_origin_target
-from agent.core.cache.partial_content import content_range, full_response_head, is_exact, join, joinable, part_key, promote_to_full
-from agent.core.cache.rules import primary_key
-from agent.core.cache.storability import make_entry
+from agent.cache.http.entry import Entry
+from agent.cache.http.invalidation import same_origin_target
+from agent.cache.http.partial_content import content_range, full_response_head, is_exact, join, joinable, part_key, promote_to_full
+from agent.cache.http.rules import primary_key
+from agent.cache.http.storability import make_entry
 from agent.core.http.head import UNTIL_CLOSE, RequestHead, ResponseHead
 from agent.proxy.cache.effects import storage_of
 from agent.proxy.datapath import DataPath, RoutePolicy

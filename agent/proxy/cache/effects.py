@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from agent.core.cache.invalidation import invalidated_targets
-from agent.core.cache.rules import key_of, site_key_suffix
-from agent.core.cache.storability import Storage, decide_storage, directives_of
-from agent.core.cache.validation import update_from_head
-from agent.core.cache.vary import variant_of
+from agent.cache.http.invalidation import invalidated_targets
+from agent.cache.http.rules import key_of, site_key_suffix
+from agent.cache.http.storability import Storage, decide_storage, directives_of
+from agent.cache.http.validation import update_from_head
+from agent.cache.http.vary import variant_of
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.http.parse_cache import digest_if_long

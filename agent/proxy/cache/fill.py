@@ -5,14 +5,14 @@ An uncacheable response goes to the first client only. The others then send thei
 
 from typing import Final
 
-from agent.core.cache import cache_status
-from agent.core.cache.credentials import CREDENTIALS, credentials_of
-from agent.core.cache.entry import Entry
-from agent.core.cache.partial_content import completed, completes
-from agent.core.cache.rules import HIT, evaluate, may_serve_stale_on_error
-from agent.core.cache.storability import Storage, make_entry, unshared_fields
-from agent.core.cache.validation import merge_304
-from agent.core.cache.vary import variant_of
+from agent.cache.http import cache_status
+from agent.cache.http.credentials import CREDENTIALS, credentials_of
+from agent.cache.http.entry import Entry
+from agent.cache.http.partial_content import completed, completes
+from agent.cache.http.rules import HIT, evaluate, may_serve_stale_on_error
+from agent.cache.http.storability import Storage, make_entry, unshared_fields
+from agent.cache.http.validation import merge_304
+from agent.cache.http.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
 from agent.core.http.parse_cache import digest_if_long

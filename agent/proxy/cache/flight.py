@@ -6,9 +6,9 @@ No client owns the fill. If the first one disconnects or reads slowly, the other
 from asyncio import TimerHandle
 from typing import Any, Final
 
-from agent.core.cache import cache_status
-from agent.core.cache.entry import Entry
-from agent.core.cache.vary import variant_of
+from agent.cache.http import cache_status
+from agent.cache.http.entry import Entry
+from agent.cache.http.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.proxy import flags

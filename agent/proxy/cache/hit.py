@@ -1,7 +1,7 @@
 """The fast path: serves a simple request directly from a fresh cache entry."""
 
-from agent.core.cache.cost import WIRE_BODY_MAX
-from agent.core.cache.credentials import CREDENTIALS, credentials_of
+from agent.cache.http.cost import WIRE_BODY_MAX
+from agent.cache.http.credentials import CREDENTIALS, credentials_of
 from agent.core.http.fields import AUTHORIZATION, REQUEST_ID
 from agent.core.http.head import RequestHead
 from agent.proxy.cache.serve import hit_wire

@@ -2,14 +2,14 @@
 
 from typing import Final
 
-from agent.core.cache import cache_status
-from agent.core.cache.credentials import CREDENTIALS, IDENTITY
-from agent.core.cache.entry import Entry
-from agent.core.cache.freshness import fresh_for_s
-from agent.core.cache.partial_content import completing_fields, piece_of_part
-from agent.core.cache.rules import HIT, HIT_STALE, evaluate, no_store, only_if_cached
-from agent.core.cache.validation import revalidation_fields
-from agent.core.cache.vary import variant_in_language, variant_of
+from agent.cache.http import cache_status
+from agent.cache.http.credentials import CREDENTIALS, IDENTITY
+from agent.cache.http.entry import Entry
+from agent.cache.http.freshness import fresh_for_s
+from agent.cache.http.partial_content import completing_fields, piece_of_part
+from agent.cache.http.rules import HIT, HIT_STALE, evaluate, no_store, only_if_cached
+from agent.cache.http.validation import revalidation_fields
+from agent.cache.http.vary import variant_in_language, variant_of
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead

@@ -3,11 +3,11 @@
 Such credentials are not in the client's request: the agent's mTLS identity, its client certificate, and the keys that a route sets.
 """
 
-from agent.core.cache.config import CachePolicy
-from agent.core.cache.credentials import digest_of
+from agent.cache.http.config import CachePolicy
+from agent.cache.http.credentials import digest_of
 from agent.core.http.fields import CREDENTIAL
-from agent.core.routing.config import EndpointConfig, Service
-from agent.core.routing.table import RouteTarget
+from agent.proxy.routing.config import EndpointConfig, Service
+from agent.proxy.routing.table import RouteTarget
 from agent.proxy.upstream.dialer import Connector
 
 

@@ -11,18 +11,18 @@ from typing import Final, NamedTuple
 from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, UnixConnector
 from yarl import URL
 
-from agent.core.cache.config import PrefetchPolicy
-from agent.core.cache.credentials import ANONYMOUS, CREDENTIALS, credentials_of, is_signed_in
-from agent.core.cache.entry import Entry
-from agent.core.cache.eviction.miss_cost import BASE_MS
-from agent.core.cache.rules import site_fields
+from agent.cache.eviction.miss_cost import BASE_MS
+from agent.cache.http.config import PrefetchPolicy
+from agent.cache.http.credentials import ANONYMOUS, CREDENTIALS, credentials_of, is_signed_in
+from agent.cache.http.entry import Entry
+from agent.cache.http.rules import site_fields
+from agent.cache.prefetch.cost_model import Budget, Price
+from agent.cache.prefetch.model import parse
+from agent.cache.prefetch.planner import Planner
+from agent.cache.prefetch.status import PrefetchStatus, Trainings
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
 from agent.core.models.forest import Forest
-from agent.core.prefetch.cost_model import Budget, Price
-from agent.core.prefetch.model import parse
-from agent.core.prefetch.planner import Planner
-from agent.core.prefetch.status import PrefetchStatus, Trainings
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import ResponseSink

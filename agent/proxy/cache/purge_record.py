@@ -3,9 +3,9 @@
 import time
 from typing import Final
 
-from agent.core.cache.purge_watermarks import PurgeWatermarks
-from agent.core.cache.rules import key_of
-from agent.core.cache.store import EVERY_FILL
+from agent.cache.http.purge_watermarks import PurgeWatermarks
+from agent.cache.http.rules import key_of
+from agent.cache.http.store import EVERY_FILL
 from agent.core.clocks.hybrid import make
 from agent.proxy.datapath import DataPath
 

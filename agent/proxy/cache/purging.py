@@ -2,7 +2,7 @@
 
 from urllib.parse import urlsplit
 
-from agent.core.cache.rules import key_of
+from agent.cache.http.rules import key_of
 from agent.proxy.cache.purge_record import record_purge
 from agent.proxy.datapath import DataPath
 

@@ -2,17 +2,17 @@
 
 from typing import Final
 
-from agent.core.cache import cache_status
-from agent.core.cache.cost import WIRE_BODY_MAX
-from agent.core.cache.entry import Entry
-from agent.core.cache.freshness import age_seconds
-from agent.core.cache.partial_content import selected
-from agent.core.cache.validation import conditional, not_modified_fields
+from agent.cache.http import cache_status
+from agent.cache.http.cost import WIRE_BODY_MAX
+from agent.cache.http.entry import Entry
+from agent.cache.http.freshness import age_seconds
+from agent.cache.http.partial_content import selected
+from agent.cache.http.validation import conditional, not_modified_fields
 from agent.core.http import fields as f
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
+from agent.proxy.http.edits import HeaderEdits
 
 _CRLF: Final = b"\r\n"
 

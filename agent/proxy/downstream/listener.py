@@ -4,10 +4,10 @@ import asyncio
 import socket
 from typing import Any
 
+from agent.proxy.batched_socket import batched, start_batching
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.throttled_accept import ThrottledAccept
 from agent.proxy.listener_context import ListenerContext
-from agent.runtime.batched_socket import batched, start_batching
 from agent.runtime.reuseport import accept_all, spread_evenly, steer_away
 from agent.runtime.sockets import enable_keepalive
 from agent.runtime.unix_socket import UnixSocket

@@ -2,22 +2,22 @@
 
 from typing import Final
 
-from agent.core.http import grpc
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
-from agent.core.http.flow_control import DISTANT_S, INITIAL_WINDOW, ReceiveWindow
 from agent.core.http.head import RequestHead
-from agent.core.http.long_status import with_long_values
-from agent.core.http.oversized_fields import STRING_BYTES_MAX
-from agent.core.routing import endpoint as outcome
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.datapath import DataPath
+from agent.proxy.http import grpc
+from agent.proxy.http.flow_control import DISTANT_S, INITIAL_WINDOW, ReceiveWindow
+from agent.proxy.http.long_status import with_long_values
+from agent.proxy.http.oversized_fields import STRING_BYTES_MAX
 from agent.proxy.http2.headers import RequestEncoder, ResponseDecoder, parse_trailers, trailer_headers
+from agent.proxy.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, Received, Session
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.connection import CLOSED, IN_BODY, UpstreamConnection
-from agent.runtime.http2.session import CANCEL, NO_ERROR, REFUSED_STREAM, Received, Session
 from agent.runtime.timer_wheel import Alarm
 
 QUIET_S: Final = 5.0

@@ -7,15 +7,15 @@ from typing import Any, Final
 
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
-from agent.core.http.config import HttpLimits
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, decoded_field, make_field, parse_line
-from agent.core.http.grpc import is_grpc
 from agent.core.http.head import RequestHead, ResponseHead, request_head, response_head
 from agent.core.http.parse_cache import read_request_line
 from agent.proxy.error_responses import phrase
-from agent.runtime.http2.engine import Headers, append_unindexed
-from agent.runtime.http2.session import Received
+from agent.proxy.http.config import HttpLimits
+from agent.proxy.http.grpc import is_grpc
+from agent.proxy.http2.engine import Headers, append_unindexed
+from agent.proxy.http2.session import Received
 
 _SPACE: Final = 32
 _COLON: Final = 58

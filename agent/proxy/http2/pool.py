@@ -4,9 +4,9 @@ from collections import OrderedDict
 from typing import Final
 
 from agent.core.http.fields import Field
-from agent.core.routing import endpoint as outcome
 from agent.proxy.datapath import DataPath
 from agent.proxy.http2.client import ClientSession, ClientStream
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.upstream.connection import TUNNEL, AttemptHandler, Multiplexer, PinnedConnections, UpstreamConnection
 from agent.proxy.upstream.liveness import DROPPED, FlowWatch
 from agent.proxy.upstream.pool import Pool

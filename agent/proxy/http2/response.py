@@ -4,18 +4,19 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from agent.core.http import fields as f
-from agent.core.http import grpc, undelivered
+from agent.core.http import undelivered
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
+from agent.proxy.http import grpc
+from agent.proxy.http2.engine import Headers
 from agent.proxy.http2.headers import ResponseEncoder, exact_value
+from agent.proxy.http2.session import INTERNAL_ERROR, REFUSED_STREAM, Session
 from agent.proxy.listener_context import RequestPlan
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
-from agent.runtime.http2.engine import Headers
-from agent.runtime.http2.session import INTERNAL_ERROR, REFUSED_STREAM, Session
 
 DEADLINE_SLACK_S: Final = 0.005
 """The forwarded timeout is rounded down, so the server may cancel a call slightly before our deadline."""

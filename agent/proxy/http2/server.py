@@ -6,19 +6,19 @@ from typing import Final
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
-from agent.core.http.flow_control import ReceiveWindow
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.cache.hit import answer_hit
 from agent.proxy.downstream.phases import LINGER_BYTES_MAX, LINGER_MAX_S, LINGER_S
+from agent.proxy.http.flow_control import ReceiveWindow
 from agent.proxy.http2.headers import RequestDecoder, ResponseEncoder, parse_trailers
 from agent.proxy.http2.response import StreamExchange, StreamTransport
+from agent.proxy.http2.session import NO_ERROR, REFUSED_STREAM, Received, Session
 from agent.proxy.reply import Downstream
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.upstream.connection import PinnedConnections
 from agent.proxy.upstream.liveness import InboundFlowWatch
-from agent.runtime.http2.session import NO_ERROR, REFUSED_STREAM, Received, Session
 from agent.runtime.timer_wheel import Alarm
 from agent.runtime.tls.transport import TlsTransport
 

@@ -5,8 +5,6 @@ from functools import partial
 from typing import Final
 
 from agent.core.http.head import ResponseHead
-from agent.core.routing.ratelimit import Limiter
-from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.core import gemini
@@ -19,6 +17,8 @@ from agent.proxy.inference.core.stats import OTHER, Labels, ServiceStats, Usage,
 from agent.proxy.inference.core.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
 from agent.proxy.inference.core.token_use import may_use_tokens, only_scores
 from agent.proxy.inference.token_charge import TokenCharge
+from agent.proxy.routing.ratelimit import Limiter
+from agent.proxy.routing.table import RouteTarget
 from agent.proxy.sink import Failure
 
 OUTPUT_STEP_TOKENS: Final = 256

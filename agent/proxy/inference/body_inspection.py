@@ -1,6 +1,5 @@
 """Finds the model and the prompt in a request's body, and passes them to the parts of the call that depend on them."""
 
-from agent.core.routing.cluster import Cluster
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.call_accounting import CallAccounting
 from agent.proxy.inference.core.prompt import Prompt
@@ -8,6 +7,7 @@ from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.core.stats import OTHER, model_label
 from agent.proxy.inference.fallback import FallbackChain
 from agent.proxy.inference.request import ModelRequest
+from agent.proxy.routing.cluster import Cluster
 
 
 def inspect_body(

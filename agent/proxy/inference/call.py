@@ -7,8 +7,6 @@ from typing import Final
 from agent.core.http import fields as f
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.routing.config import ModelApi
-from agent.core.routing.table import RouteTarget
 from agent.proxy import flags
 from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
@@ -30,6 +28,8 @@ from agent.proxy.inference.request import ModelRequest
 from agent.proxy.inference.token_joiner import TokenJoiner
 from agent.proxy.inference.upload import Upload, unread_model_failure
 from agent.proxy.inference.usage_request import UsageRequest, may_lack_usage
+from agent.proxy.routing.config import ModelApi
+from agent.proxy.routing.table import RouteTarget
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire
 

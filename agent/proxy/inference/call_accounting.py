@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from agent.core.routing.cluster import Cluster
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import Accounting
 from agent.proxy.inference.core import gemini
@@ -11,6 +10,7 @@ from agent.proxy.inference.core.response_meter import ResponseMeter, is_plain_ou
 from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.core.stats import OTHER, Labels
 from agent.proxy.inference.forward import ModelForward
+from agent.proxy.routing.cluster import Cluster
 
 DEFERRED_BYTES_MAX: Final = 4096
 """The count of a stream's tokens lags by at most this much of its events."""

@@ -2,7 +2,6 @@
 
 from typing import Final, NamedTuple
 
-from agent.core.routing.cluster import Cluster
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination
 from agent.proxy.exchange import Exchange
@@ -10,6 +9,7 @@ from agent.proxy.inference.body_copy import BodyCopy
 from agent.proxy.inference.core.prompt import Prompt
 from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.error_response import UNAUTHORIZED_STATUSES, ErrorResponse, is_retryable
+from agent.proxy.routing.cluster import Cluster
 from agent.proxy.sink import Failure
 
 FOREIGN_STATUSES: Final = (401, 403, 405)

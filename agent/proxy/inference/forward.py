@@ -4,16 +4,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.predictive.cluster import PredictiveCluster
-from agent.core.routing.predictive.estimator import Prediction
-from agent.core.routing.predictive.load_report import HEADER, parse_report
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.inference.core.placement import Placement
 from agent.proxy.inference.core.prompt import Prompt
 from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.core.text_size import TextSize
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.routing.predictive.estimator import Prediction
+from agent.proxy.routing.predictive.load_report import HEADER, parse_report
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.forward import Forward

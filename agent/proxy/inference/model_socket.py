@@ -5,7 +5,6 @@ from typing import Final
 
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.routing.table import RouteTarget
 from agent.proxy.callers import first_destination
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
@@ -16,6 +15,7 @@ from agent.proxy.inference.core.service import EXPECTED_OUTPUT_MIN, model_servic
 from agent.proxy.inference.core.socket_events import Message, Role, labels_of, model_in_query, with_model_in_query
 from agent.proxy.inference.core.websocket_frames import POLICY_VIOLATION, MessageReader, close_frame, text_frame
 from agent.proxy.inference.forward import ModelForward
+from agent.proxy.routing.table import RouteTarget
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.wire import upstream_wire
 

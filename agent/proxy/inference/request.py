@@ -3,10 +3,10 @@
 from typing import Final
 
 from agent.core.http.head import RequestHead
-from agent.core.routing.config import ModelApi
 from agent.proxy.inference.core import gemini
 from agent.proxy.inference.core.prompt import Prompt, is_inference, read_prompt, response_action_of
 from agent.proxy.inference.core.request_body import INFLATION_MAX, find_model, inflate, is_form
+from agent.proxy.routing.config import ModelApi
 
 SLOW_BYTES: Final = 2 * 1024 * 1024
 """A smaller body takes a few milliseconds to parse."""

@@ -2,7 +2,6 @@
 
 from agent.core.http import fields as f
 from agent.core.http.head import parse_response_head
-from agent.core.routing.config import ModelApi
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.accounting import charge_unseen, has_token_limit
@@ -12,6 +11,7 @@ from agent.proxy.inference.core.service import model_list
 from agent.proxy.inference.core.stats import OTHER, Labels
 from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.inference.model_socket import ModelSocket, is_model_socket
+from agent.proxy.routing.config import ModelApi
 from agent.proxy.upstream.sticky import state_id_of
 
 

@@ -9,9 +9,9 @@ from functools import partial
 from secrets import token_hex
 from typing import Any, Final
 
-from agent.core.routing.ratelimit import HELD, NO_HOLD, Hold, Limiter
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.forward import has_memory
+from agent.proxy.routing.ratelimit import HELD, NO_HOLD, Hold, Limiter
 
 WAIT_S: Final = 10.0
 POLL_S: Final = 0.05

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from time import monotonic, perf_counter
 from typing import Any, Final
 
-from agent.core.http import mux_frames as frames
-from agent.core.http.flow_control import NEARBY_S, ROUND_TRIP_MAX_S
 from agent.proxy.buffer_budget import BufferBudget
+from agent.proxy.http import mux_frames as frames
+from agent.proxy.http.flow_control import NEARBY_S, ROUND_TRIP_MAX_S
 from agent.proxy.mux.session import MuxSession
 from agent.proxy.mux.stream import MuxStream
 from agent.proxy.upstream.connection import UpstreamConnection

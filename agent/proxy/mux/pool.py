@@ -9,8 +9,8 @@ from typing import Any, Final
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.mux.client import ClientMux, address_text
 from agent.proxy.mux.stream import MuxStream
+from agent.proxy.tls_contexts import MUX_ALPN
 from agent.runtime.shielding import shielded
-from agent.runtime.tls.contexts import MUX_ALPN
 from agent.runtime.tls.transport import TlsTransport
 
 UNSHARED_S: Final = 60.0

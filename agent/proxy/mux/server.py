@@ -7,8 +7,8 @@ from secrets import randbelow
 from time import perf_counter, time
 from typing import Any, Final
 
-from agent.core.http import mux_frames as frames
-from agent.core.http.flow_control import ROUND_TRIP_MAX_S
+from agent.proxy.http import mux_frames as frames
+from agent.proxy.http.flow_control import ROUND_TRIP_MAX_S
 from agent.proxy.listener_context import ListenerContext
 from agent.proxy.mux.client import address_text
 from agent.proxy.mux.session import MuxSession

@@ -3,12 +3,12 @@
 from time import perf_counter
 from typing import Any, Final
 
-from agent.core.http import mux_frames as frames
-from agent.core.http.flow_control import PathEstimate
-from agent.core.http.mux_frames import FrameReader, frame
+from agent.proxy.batched_socket import after_reads
 from agent.proxy.buffer_budget import BufferBudget, pause_when_unsent
+from agent.proxy.http import mux_frames as frames
+from agent.proxy.http.flow_control import PathEstimate
+from agent.proxy.http.mux_frames import FrameReader, frame
 from agent.proxy.mux.stream import MuxStream
-from agent.runtime.batched_socket import after_reads
 from agent.runtime.sockets import delivery_rate, limit_retransmission, limit_unsent
 from agent.runtime.tls.transport import RECORD_BYTES, TlsTransport
 

@@ -3,8 +3,8 @@
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final
 
-from agent.core.http import mux_frames as frames
-from agent.core.http.flow_control import NEARBY_S, ReceiveWindow
+from agent.proxy.http import mux_frames as frames
+from agent.proxy.http.flow_control import NEARBY_S, ReceiveWindow
 
 if TYPE_CHECKING:
     from agent.proxy.mux.session import MuxSession

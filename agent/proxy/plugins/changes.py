@@ -6,8 +6,8 @@ from typing import Final
 
 from agent.core.http.fields import CREDENTIAL, IDENTITY_CHECKED, RANGE, Field, make_field
 from agent.core.http.head import RequestHead
-from agent.core.http.spellings import Spellings
 from agent.hooks import ResponseFilter
+from agent.proxy.http.spellings import Spellings
 from agent.proxy.inference.core.credentials import is_secret
 from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.inflater import ENCODINGS

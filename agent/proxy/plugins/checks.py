@@ -8,10 +8,10 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field, make_field
-from agent.core.http.spellings import Spellings
 from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, ResponseChanges, ResponseFilter
+from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.changes import CheckedAnswer, RequestEdit
 
 _REQUEST_RESERVED: Final = frozenset(name.encode("ascii") for name in REQUEST_RESERVED)

@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
-from agent.core.routing.table import RouteTarget
 from agent.hooks import RequestView, ResponseView
+from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.routing.table import RouteTarget
 
 _NO_FIELDS: Final[list[Field]] = []
 

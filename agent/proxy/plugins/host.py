@@ -13,12 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agent.core.http.edits import HeaderEdits
-from agent.core.http.spellings import Spellings
-from agent.core.routing import endpoint as outcome
 from agent.hooks import HOOKS, CacheStoreView, Plugin, RequestView, UpstreamResult
 from agent.hooks.metrics import MetricRegistry
 from agent.proxy.config import PluginConfig
+from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.backlog import Backlog, StepTimer
 from agent.proxy.plugins.body_memory import BodyMemory
 from agent.proxy.plugins.changes import CheckedAnswer, Decision, RequestEdit
@@ -38,6 +37,7 @@ from agent.proxy.plugins.recall import find, remember, start_reads, traced
 from agent.proxy.plugins.record import LoadedPlugin, is_required
 from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.plugins.watchdog import Watchdog
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.telemetry.request_record import RequestRecord
 
 STOP_S: Final = 2.0

@@ -10,7 +10,7 @@ from time import time
 from typing import Any, Final
 
 from agent.core.http.fields import value_of
-from agent.core.http.spellings import Spellings
+from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.hook_input import HookInput
 
 BYTES_MAX: Final = 16 * 1024 * 1024

@@ -2,8 +2,8 @@
 
 from typing import Any, Final
 
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field
+from agent.proxy.http.edits import HeaderEdits
 from agent.proxy.plugins.changes import CheckedAnswer, RequestEdit
 from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.memo import Node, Reads, ResultMemo

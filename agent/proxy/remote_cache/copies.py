@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from agent.core.cache.entry import Entry
-from agent.core.cache.storability import is_offered_for_sharing
-from agent.core.peer_cache import response
-from agent.core.peer_cache.response import Copy, Unreadable, purge_names, url_name
+from agent.cache.http.entry import Entry
+from agent.cache.http.storability import is_offered_for_sharing
+from agent.cache.peers.core import response
+from agent.cache.peers.core.response import Copy, Unreadable, purge_names, url_name
 from agent.proxy.cache.purge_record import stamp_of
 from agent.proxy.datapath import DataPath
 from agent.proxy.remote_cache.stats import RemoteCacheStats

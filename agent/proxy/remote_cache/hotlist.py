@@ -8,15 +8,15 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from agent.core.cache.credentials import is_signed_in
-from agent.core.cache.hot import hottest
+from agent.cache.http.credentials import is_signed_in
+from agent.cache.http.hot import hottest
+from agent.cache.objects.core.version import Version, first
+from agent.cache.peers.core.response import Copy
+from agent.cache.redis.interfaces import Key, Tier, TierError
 from agent.core.clocks.hybrid import make
-from agent.core.objects.version import Version, first
-from agent.core.peer_cache.response import Copy
 from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.spaces import space_of
 from agent.proxy.remote_cache.tiers import PurgeCheck, make_record, open_record
-from agent.runtime.redis.interfaces import Key, Tier, TierError
 
 PLACE: Final = b"\0hot"
 """The list's key, which cannot collide with a response key."""

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from agent.core.cache.credentials import is_signed_in
-from agent.core.cache.entry import Entry
-from agent.core.cache.hot import hottest
-from agent.core.peer_cache.hot_pages import HotPages
-from agent.core.peer_cache.response import Copy, encode_vary_marker
+from agent.cache.http.credentials import is_signed_in
+from agent.cache.http.entry import Entry
+from agent.cache.http.hot import hottest
+from agent.cache.peers.core.hot_pages import HotPages
+from agent.cache.peers.core.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
 
 HOTTEST_MAX: Final = 4_096
@@ -14,7 +14,7 @@ HOTTEST_MAX: Final = 4_096
 
 
 class PeerResponseStore:
-    """A peer cache key space (`agent.cluster.peer_cache.owner`). A key is the primary key, followed by NUL and the variant if any."""
+    """A peer cache key space (`agent.cache.peers.owner`). A key is the primary key, followed by NUL and the variant if any."""
 
     def __init__(self, copies: ResponseCopies, service: str) -> None:
         self._copies = copies

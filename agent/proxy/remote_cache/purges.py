@@ -12,16 +12,16 @@ from typing import Final
 
 from cachetools import FIFOCache
 
-from agent.core.cache.entry import Entry
-from agent.core.cache.store import EVERY_FILL
+from agent.cache.http.entry import Entry
+from agent.cache.http.store import EVERY_FILL
+from agent.cache.objects.core.version import Version
+from agent.cache.peers.core.response import Copy, purge_names
+from agent.cache.redis.interfaces import Purge, Tier, TierError
+from agent.cache.redis.purge_log import PurgeFollower, PurgeWriter
 from agent.core.clocks.hybrid import COUNTER_MAX, make
-from agent.core.objects.version import Version
-from agent.core.peer_cache.response import Copy, purge_names
 from agent.proxy.remote_cache import tiers as response_tiers
 from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.spaces import service_of, space_of
-from agent.runtime.redis.interfaces import Purge, Tier, TierError
-from agent.runtime.redis.purge_log import PurgeFollower, PurgeWriter
 
 PURGE_MARGIN_MS: Final = 60_000
 """A purge outlives the responses that it invalidates by at least this."""
@@ -158,7 +158,7 @@ class ResponsePurges:
 
 
 def _host_of(key: bytes) -> bytes:
-    """Return the authority in a primary key (`agent.core.cache.rules.key_of`)."""
+    """Return the authority in a primary key (`agent.cache.http.rules.key_of`)."""
     return key.rpartition(b" ")[2].partition(b"/")[0]
 
 

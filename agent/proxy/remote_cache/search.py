@@ -4,14 +4,14 @@ import random
 import time
 from typing import TYPE_CHECKING, Final
 
-from agent.core.cache.vary import variant_of
-from agent.core.peer_cache.interfaces import NO_RESPONSE, Outcome
-from agent.core.peer_cache.leases import BUSY, FOUND, LEASED, OVER, PASS
-from agent.core.peer_cache.response import Copy
+from agent.cache.http.vary import variant_of
+from agent.cache.peers.core.interfaces import NO_RESPONSE, Outcome
+from agent.cache.peers.core.leases import BUSY, FOUND, LEASED, OVER, PASS
+from agent.cache.peers.core.response import Copy
+from agent.cache.redis.interfaces import TOKEN_MAX
 from agent.proxy.cache.fill import Fill
 from agent.proxy.remote_cache.spaces import space_of
 from agent.proxy.remote_cache.tiers import TierLease
-from agent.runtime.redis.interfaces import TOKEN_MAX
 
 if TYPE_CHECKING:
     from agent.proxy.remote_cache.service import RemoteCache

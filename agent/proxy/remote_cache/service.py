@@ -6,8 +6,9 @@ import traceback
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from agent.core.cache.entry import Entry
-from agent.core.peer_cache.interfaces import PeerCacheClient
+from agent.cache.http.entry import Entry
+from agent.cache.peers.core.interfaces import PeerCacheClient
+from agent.cache.redis.interfaces import Tier
 from agent.proxy.cache.fill import Fill
 from agent.proxy.cache.lookup import Lookup
 from agent.proxy.datapath import DataPath
@@ -22,7 +23,6 @@ from agent.proxy.remote_cache.stats import RemoteCacheStats
 from agent.proxy.remote_cache.tiers import ResponseTiers
 from agent.proxy.sink import ResponseSink
 from agent.runtime.log import Logger
-from agent.runtime.redis.interfaces import Tier
 from agent.runtime.task_set import TaskSet
 
 

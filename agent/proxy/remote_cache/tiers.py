@@ -14,15 +14,15 @@ from typing import Final
 
 from msgspec import Struct
 
+from agent.cache.http.entry import Entry
+from agent.cache.objects.core.version import Version, VersionError, decode, encode, first
+from agent.cache.peers.core.response import Copy, encode_vary_marker
+from agent.cache.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
+from agent.cache.redis.layout import FORMAT, MAGIC
 from agent.core.backoff import Backoff
-from agent.core.cache.entry import Entry
 from agent.core.clocks.hybrid import make
-from agent.core.objects.version import Version, VersionError, decode, encode, first
-from agent.core.peer_cache.response import Copy, encode_vary_marker
 from agent.proxy.remote_cache.copies import ResponseCopies
 from agent.proxy.remote_cache.spaces import space_of
-from agent.runtime.redis.interfaces import Found, Key, Leased, Tier, TierError, Wait
-from agent.runtime.redis.layout import FORMAT, MAGIC
 from agent.runtime.task_set import TaskSet
 
 TTL_S_MAX: Final = 86_400.0

@@ -4,11 +4,11 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.endpoint import Endpoint
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Downstream, Reply
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.endpoint import Endpoint
 from agent.proxy.shards.shard_set import FIELD, WAITING_MAX, CutOff, ShardHeader, ShardUse
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream import timeouts

@@ -8,8 +8,6 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.routing.config import Service
-from agent.core.routing.table import RouteTable
 from agent.proxy import flags
 from agent.proxy.authorization import Peer
 from agent.proxy.cache.lookup import start_forward
@@ -17,6 +15,8 @@ from agent.proxy.callers import caller_of
 from agent.proxy.exchange import Exchange
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.reply import Downstream, Relayer
+from agent.proxy.routing.config import Service
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.shards.reconnect import RelayedSocket
 from agent.proxy.shards.shard_set import FIELD, OWNERS, ShardHeader, ShardUse, shard_header
 

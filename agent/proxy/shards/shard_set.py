@@ -18,10 +18,10 @@ from agent.core.http.head import RequestHead
 from agent.core.placement.poison_keys import SUSPECTS_MAX
 from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.placement.table import Shard, SlotTable
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.keys import KeySource
 from agent.proxy.interfaces import ShardRequest, ShardTicket
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.keys import KeySource
 
 FIELD: Final = b"X-Pilotfish-Shard"
 OWNERS: Final = "shard_owners"

@@ -12,27 +12,27 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
-from agent.core.http.detection import addresses_proxy, asks_for_tunnel, client_hello, is_http, is_http2_settings
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import EndpointSpec, hash_of
-from agent.core.routing.table import RouteTable
 from agent.proxy.authorization import Peer
 from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.callers import is_local
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.phases import BUSY, CLOSED, IDLE, ConnectionTimer
+from agent.proxy.http.detection import addresses_proxy, asks_for_tunnel, client_hello, is_http, is_http2_settings
 from agent.proxy.listener_context import INGRESS, TRANSPARENT, ListenerContext
 from agent.proxy.mux.server import ServerMux
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import EndpointSpec, hash_of
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.tcp.pipe import EARLY_BYTES_MAX, HttpScreen, PipeEnd
 from agent.proxy.tcp.postgres_refusal import POSTGRES_ALPN, Next, Refusal, is_postgres
 from agent.proxy.tcp.refusals import Refusals
 from agent.proxy.tcp.relay import Relay, TcpStats
 from agent.proxy.telemetry.counters import INBOUND
 from agent.proxy.telemetry.inbound import CallerCounters
+from agent.proxy.tls_contexts import MESH_ALPN, MUX_ALPN, ServerTls, WorkloadTls
 from agent.proxy.upstream.dialer import DISCOVERED, Destination
 from agent.proxy.upstream.liveness import note_inbound_connection
 from agent.runtime.sockets import is_own_address, original_destination, reset
-from agent.runtime.tls.contexts import MESH_ALPN, MUX_ALPN, ServerTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
 
 SILENCE_S: Final = 0.025

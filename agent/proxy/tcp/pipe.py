@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from agent.core.http.spellings import header_spelling
 from agent.proxy.authorization import IDENTITY_HEADER
 from agent.proxy.buffer_budget import pause_when_unsent
 from agent.proxy.datapath import DataPath
+from agent.proxy.http.spellings import header_spelling
 from agent.runtime.sockets import read_remaining, reset
 
 EARLY_BYTES_MAX: Final = 65_536

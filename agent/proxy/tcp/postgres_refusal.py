@@ -16,7 +16,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final
 
-from agent.core.http.detection import client_hello
+from agent.proxy.http.detection import client_hello
 
 _HEADER: Final = struct.Struct("!IHH")
 """A startup packet's length, and its protocol version or request code."""

@@ -1,4 +1,4 @@
-"""Decides which connections the kernel should refuse, and reports that to the rules that `agent.injector.refusal_rules` explains.
+"""Decides which connections the kernel should refuse, and reports that to the rules that `agent.fleet.injector.refusal_rules` explains.
 
 Most clients try their next host after a reset, so it is enough to report a server after a failure. PostgreSQL's do not, so its servers
 are checked before a connection is accepted. That costs a round trip, and hides a request from the agent's retries and cache, which is
@@ -14,7 +14,7 @@ from typing import Final
 
 from agent.core.pod_environment import CHECK_SERVERS_VARIABLE
 from agent.core.refusal_reports import Report
-from agent.core.routing.cluster import Cluster
+from agent.proxy.routing.cluster import Cluster
 
 POSTGRES_PORTS: Final = frozenset({5432, 5433, 6432})
 """Those of PostgreSQL, of its second instance on Debian, and of PgBouncer."""

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.admission import ADMITTED, refusal_of
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.failover import may_fail_over
 from agent.proxy.datapath import DataPath
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.admission import ADMITTED, refusal_of
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.failover import may_fail_over
 from agent.proxy.tcp.pipe import ByteCounter, PipeEnd
 from agent.proxy.upstream.pool import Pool
 from agent.runtime.sockets import SHORTAGES

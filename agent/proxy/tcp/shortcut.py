@@ -2,8 +2,8 @@
 
 from typing import Any, Final
 
-from agent.core.http.detection import addresses_proxy, is_http
 from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.http.detection import addresses_proxy, is_http
 from agent.proxy.listener_context import TRANSPARENT, ListenerContext
 from agent.proxy.tcp.acceptor import Acceptor, ConnectionLayer
 

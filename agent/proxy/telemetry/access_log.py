@@ -5,11 +5,11 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.cache.entry import Entry
-from agent.core.http import grpc
+from agent.cache.http.entry import Entry
 from agent.core.http.head import RequestHead
 from agent.proxy.config import AccessLog
 from agent.proxy.exchange import Exchange
+from agent.proxy.http import grpc
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.access_rows import RefusalRow, RequestRow

@@ -3,8 +3,8 @@
 from bisect import bisect_left, insort
 from typing import Final
 
-from agent.core.control.latency import BOUNDS_S, BUCKETS
-from agent.core.control.tally import Tally
+from agent.core.latency import BOUNDS_S, BUCKETS
+from agent.core.tally import Tally
 
 PASS: Final = 0
 HIT: Final = 1
@@ -110,7 +110,7 @@ class ServiceCounters:
         self.aborted = 0
         """Responses that failed after their head was sent."""
         self.first_byte = [0] * BUCKETS
-        """Requests by the time to their first body byte, or to their end if they had none (`agent.core.control.latency`)."""
+        """Requests by the time to their first body byte, or to their end if they had none (`agent.core.latency`)."""
         self.answered = Series()
         """The part of `first_byte` that had output or succeeded, in the buckets that latency objectives use."""
         self.usual_waits_s: list[float] = []

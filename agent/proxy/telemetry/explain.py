@@ -9,11 +9,11 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from agent.core.cache.credentials import CREDENTIALS, IDENTITY, credential_names
-from agent.core.http import grpc
-from agent.core.routing.breaker import STATE_NAMES
+from agent.cache.http.credentials import CREDENTIALS, IDENTITY, credential_names
+from agent.core.breaker import STATE_NAMES
 from agent.core.units import Count
 from agent.proxy.flags import MEANING
+from agent.proxy.http import grpc
 from agent.proxy.telemetry.counters import OUTCOMES
 from agent.proxy.telemetry.request_record import RequestRecord
 

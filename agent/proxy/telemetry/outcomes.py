@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from agent.core.http import grpc
 from agent.proxy import flags
+from agent.proxy.http import grpc
 from agent.proxy.inference.core.websocket_frames import SERVICE_RESTART, close_frame
 from agent.proxy.telemetry.counters import BROKEN, GRPC_ERROR, HANG_S, SERVER_ERROR, ServiceCounters
 

@@ -7,15 +7,15 @@ Common steps have dedicated fields; rare or repeated ones go into `more`. A reco
 from time import perf_counter
 from typing import Any, Final
 
-from agent.core.cache.storability import Storage
+from agent.cache.http.storability import Storage
 from agent.core.http.fields import parse_line
 from agent.core.http.head import RequestHead
-from agent.core.http.trace import Trace
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.deadline import with_less_time
-from agent.core.routing.effective import EffectiveSettings
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.table import RouteTable
+from agent.proxy.http.trace import Trace
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.deadline import with_less_time
+from agent.proxy.routing.effective import EffectiveSettings
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.table import RouteTable
 
 _CLOCK: Final = perf_counter
 """Compiled code accesses a constant directly, but must look up an imported name."""

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.host_port import host_of, port_of
-from agent.core.http import grpc
-from agent.core.http.trace import Trace
 from agent.proxy.flags import DOWNSTREAM_CLOSED
+from agent.proxy.http import grpc
+from agent.proxy.http.trace import Trace
 from agent.proxy.listener_context import INGRESS
+from agent.proxy.otlp.wire import CLIENT, INTERNAL, REMOTE, REMOTE_KNOWN, SERVER, attribute, event, span
 from agent.proxy.telemetry.counters import OUTCOMES
 from agent.proxy.telemetry.explain import STEPS
 from agent.proxy.telemetry.request_record import RequestRecord
-from agent.runtime.otlp.wire import CLIENT, INTERNAL, REMOTE, REMOTE_KNOWN, SERVER, attribute, event, span
 
 SCHEMA: Final = "https://opentelemetry.io/schemas/1.37.0"
 METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"QUERY"})

@@ -11,7 +11,7 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.http.trace import SAMPLED, Trace, has_trace, trace_of
+from agent.proxy.http.trace import SAMPLED, Trace, has_trace, trace_of
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S
 from agent.proxy.telemetry.request_record import RequestRecord
 

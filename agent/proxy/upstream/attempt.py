@@ -5,14 +5,14 @@ from typing import Any
 from agent.core.http import undelivered
 from agent.core.http.fields import UNDELIVERED, Field
 from agent.core.http.head import ResponseHead
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.predictive.estimator import Prediction
-from agent.core.routing.predictive.load_report import HEADER, parse_report
-from agent.core.routing.region import RegionCall
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.predictive.estimator import Prediction
+from agent.proxy.routing.predictive.load_report import HEADER, parse_report
+from agent.proxy.routing.region import RegionCall
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.connection import AttemptHandler, Multiplexer, PinnedConnections, UpstreamConnection
 from agent.proxy.upstream.pool import Pool

@@ -7,8 +7,8 @@ from agent.core.http.body import ChunkedDecoder, encode_chunk
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
 from agent.core.http.head import CHUNKED, LENGTH, NO_BODY, RequestHead, ResponseHead, response_head
-from agent.core.routing import endpoint as outcome
 from agent.proxy.buffer_budget import BufferBudget, pause_when_unsent
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.sink import COPY_MAX, ResponseSink
 from agent.runtime.sockets import read_remaining, reset
 from agent.runtime.timer_wheel import Timed
@@ -98,7 +98,7 @@ class AttemptHandler:
         raise NotImplementedError
 
     def on_unreachable(self, code: int, detail: str) -> None:
-        """No connection could be obtained. `code` is an outcome from `agent.core.routing.endpoint`."""
+        """No connection could be obtained. `code` is an outcome from `agent.proxy.routing.endpoint`."""
         raise NotImplementedError
 
     def on_informational(self, head: ResponseHead) -> None:

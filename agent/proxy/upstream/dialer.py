@@ -9,14 +9,14 @@ from time import monotonic
 from typing import Any, Final, NamedTuple
 
 from agent.core.identity.policy import identity_matches
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import UpstreamTls
-from agent.core.routing.endpoint import Endpoint
+from agent.proxy.batched_socket import batched
 from agent.proxy.mux.pool import MuxPool
-from agent.runtime.batched_socket import batched
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import UpstreamTls
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.tls_contexts import MUX_ALPN, ClientTls, WorkloadTls
 from agent.runtime.log import Logger
 from agent.runtime.sockets import enable_keepalive
-from agent.runtime.tls.contexts import MUX_ALPN, ClientTls, WorkloadTls
 from agent.runtime.tls.transport import TlsTransport
 
 REFRESH_S: Final = 1.0

@@ -5,19 +5,19 @@
 
 from typing import Any, Final
 
+from agent.core.breaker import STATE_NAMES, CircuitBreaker
 from agent.core.http.fields import MCP_SESSION, Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.admission import ADMITTED, BREAKER_OPEN, RULE, Refusal, refusal_of
-from agent.core.routing.breaker import STATE_NAMES, CircuitBreaker
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.failover import REDIAL_HELPS_S, may_fail_over
-from agent.core.routing.predictive.cluster import PredictiveCluster
-from agent.core.routing.predictive.estimator import Prediction
 from agent.proxy import flags
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.reply import Reply
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.admission import ADMITTED, BREAKER_OPEN, RULE, Refusal, refusal_of
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.failover import REDIAL_HELPS_S, may_fail_over
+from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.routing.predictive.estimator import Prediction
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry.request_record import RequestRecord, note_admission, note_attempt, note_response, wire_of_try
 from agent.proxy.upstream import timeouts

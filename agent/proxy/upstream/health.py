@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import HealthCheck
-from agent.core.routing.endpoint import Endpoint, EndpointSpec
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import HealthCheck
+from agent.proxy.routing.endpoint import Endpoint, EndpointSpec
 from agent.proxy.upstream.dialer import PLAIN, Connector, Dialer
 from agent.runtime.resolver import Lookup, is_name, system_lookup
 from agent.runtime.sockets import SHORTAGES
@@ -25,7 +25,7 @@ async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bo
             reader, writer = await dialer.open_stream(endpoint.host, endpoint.port, "h2" if check.grpc or http2 else "")
             try:
                 if check.grpc or (http2 and check.path):
-                    from agent.runtime.http2.health import is_healthy
+                    from agent.proxy.http2.health import is_healthy
 
                     return await is_healthy(reader, writer, check, check.host or (endpoint.address if endpoint.port else "localhost"))
                 if not check.path:

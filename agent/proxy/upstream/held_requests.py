@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.core.routing.cluster import Cluster
+from agent.proxy.routing.cluster import Cluster
 
 HELD_MAX: Final = 1024
 """Further requests for the service are attempted at once."""

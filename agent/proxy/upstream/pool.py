@@ -7,8 +7,8 @@ from random import random
 from time import perf_counter
 from typing import Final
 
-from agent.core.routing import endpoint as outcome
 from agent.core.security import on_loopback
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.upstream.connection import CLOSED, IDLE, ORDINARY_RESPONSE, AttemptHandler, ConnectionHome, Multiplexer, UpstreamConnection
 from agent.proxy.upstream.dialer import PLAIN
 from agent.runtime.resolver import CachedName, is_name

@@ -8,8 +8,8 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
 from agent.proxy.upstream.pool import Pool, PoolLimits
 
 IDLE_S: Final = 86_400.0

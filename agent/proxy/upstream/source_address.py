@@ -6,12 +6,12 @@ reaches the application from the host's own network address, and the application
 
 from typing import Final
 
-from agent.core.cache.rules import site_fields
+from agent.cache.http.rules import site_fields
 from agent.core.http import fields as f
-from agent.core.http.gateways import gateway_chain, may_be_gateway
 from agent.core.http.head import RequestHead
 from agent.core.security import on_loopback
 from agent.proxy.datapath import RoutePolicy
+from agent.proxy.http.gateways import gateway_chain, may_be_gateway
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.reply import Downstream
 

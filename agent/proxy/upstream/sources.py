@@ -2,8 +2,8 @@
 
 import asyncio
 
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import EndpointSpec
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.upstream.pool import Pool
 
 

@@ -10,10 +10,13 @@ from typing import Final
 
 from agent.core.http.fields import MCP_SESSION, Field
 from agent.core.http.head import RequestHead, ResponseHead
-from agent.core.routing import endpoint as outcome
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.endpoint import Endpoint
-from agent.core.routing.state_ids import (
+from agent.proxy import flags
+from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.exchange import Exchange
+from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.endpoint import Endpoint
+from agent.proxy.routing.state_ids import (
     JSON_RPC_KEY,
     REFUSAL_BYTES_MAX,
     REFUSAL_STATUSES,
@@ -25,9 +28,6 @@ from agent.core.routing.state_ids import (
     reports_unknown_session,
     stored_response_of,
 )
-from agent.proxy import flags
-from agent.proxy.datapath import DataPath, RoutePolicy
-from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.upstream.attempt import Attempt
 from agent.proxy.upstream.forward import Forward

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from agent.core.routing import endpoint as outcome
 from agent.proxy import flags
+from agent.proxy.routing import endpoint as outcome
 from agent.proxy.sink import Failure
 from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import TUNNEL, UpstreamConnection
@@ -27,7 +27,7 @@ _FLAG_OF: Final = {
 
 
 def flag_of(code: int) -> str:
-    """The reason flag of an outcome of `agent.core.routing.endpoint`."""
+    """The reason flag of an outcome of `agent.proxy.routing.endpoint`."""
     return _FLAG_OF.get(code, flags.UPSTREAM_RESET)
 
 

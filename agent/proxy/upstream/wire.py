@@ -3,16 +3,16 @@
 from typing import Final
 
 from agent.core.http import fields as f
-from agent.core.http.config import HeaderPolicy
 from agent.core.http.fields import Field
-from agent.core.http.forwarding import request_prefix
-from agent.core.http.trace import has_trace
-from agent.core.routing.deadline import deadline_lines
 from agent.core.security import on_loopback
 from agent.proxy.callers import is_from_pod
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange
+from agent.proxy.http.config import HeaderPolicy
+from agent.proxy.http.forwarding import request_prefix
+from agent.proxy.http.trace import has_trace
 from agent.proxy.listener_context import INGRESS
+from agent.proxy.routing.deadline import deadline_lines
 from agent.proxy.upstream.source_address import is_last_hop
 
 _NO_FIELDS: Final[list[Field]] = []

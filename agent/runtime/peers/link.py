@@ -25,7 +25,7 @@ from agent.runtime.peers.wire import FRAME_OVERHEAD_BYTES, Frame, PeerError, Rec
 from agent.runtime.sockets import limit_unsent
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 HANDSHAKE_S: Final = 5.0
 HANDOVER_S: Final = 5.0

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from agent.cluster.swim.messages import Place
 from agent.core.backoff import Backoff
 from agent.core.statuses import PeerLinkStatus
-from agent.core.swim.messages import Place
 from agent.runtime.compiled import mypyc_attr
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
@@ -20,7 +20,7 @@ from agent.runtime.peers.wire import Frame
 from agent.runtime.shielding import shielded
 
 if TYPE_CHECKING:
-    from agent.runtime.transport.tls import MutualTls
+    from agent.runtime.tls.mutual import MutualTls
 
 BACKOFF_FIRST_S: Final = 0.05
 BACKOFF_MAX_S: Final = 2.0

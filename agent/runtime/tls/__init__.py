@@ -1,1 +1,1 @@
-"""TLS for proxied connections."""
+"""TLS over asyncio transports, mTLS between agents, and certificate reloading."""

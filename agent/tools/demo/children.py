@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from agent.framework.addresses import parse_address
+from agent.proxy.addresses import parse_address
 
 PR_SET_PDEATHSIG: Final = 1
 PORTS: Final = range(16_384, 22_700)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from agent.cli.admin_client import Admin, AdminError
 from agent.core.backoff import Backoff
-from agent.framework.addresses import parse_address
+from agent.proxy.addresses import parse_address
 from agent.tools.demo.children import start_child
 
 PAUSE_S: Final = 3.0

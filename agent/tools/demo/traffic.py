@@ -7,7 +7,7 @@ import sys
 import threading
 from typing import Final
 
-from agent.framework.addresses import parse_address
+from agent.proxy.addresses import parse_address
 
 PATHS: Final = ("/personas/ada", "/personas/bob", "/personas/eve", "/static/logo.svg", "/static/app.js", "/chat/now", "/feed/now")
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.framework.addresses import parse_address
+from agent.proxy.addresses import parse_address
 
 COUNT = "INSERT INTO visits VALUES ('{}', 1) ON CONFLICT (name) DO UPDATE SET count = visits.count + 1 RETURNING count;\n"
 READ = "SET pilotfish.max_lag = '5s'; SELECT coalesce(max(count), 0), pg_is_in_recovery() FROM visits WHERE name = '{}';\n"

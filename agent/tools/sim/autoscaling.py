@@ -13,10 +13,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.coordinator.scaling.core.engine import Engine, Observation
-from agent.coordinator.scaling.core.forecast import Forecaster
-from agent.coordinator.scaling.core.policy import Policy
-from agent.coordinator.scaling.core.targets import Reading
+from agent.fleet.coordinator.scaling.core.engine import Engine, Observation
+from agent.fleet.coordinator.scaling.core.forecast import Forecaster
+from agent.fleet.coordinator.scaling.core.policy import Policy
+from agent.fleet.coordinator.scaling.core.targets import Reading
 
 STEP_S: Final = 5.0
 WAITING_MAX_S: Final = 10.0

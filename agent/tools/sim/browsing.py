@@ -7,12 +7,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.core.cache.eviction import Node, make_policy
-from agent.core.cache.eviction.base import IDENT_MASK
+from agent.cache.eviction import Node, make_policy
+from agent.cache.eviction.base import IDENT_MASK
+from agent.cache.prefetch.cost_model import Budget, Price
+from agent.cache.prefetch.planner import Planner, PrefetchStats
+from agent.cache.prefetch.samples import Reservoir
 from agent.core.models.forest import Forest
-from agent.core.prefetch.cost_model import Budget, Price
-from agent.core.prefetch.planner import Planner, PrefetchStats
-from agent.core.prefetch.samples import Reservoir
 
 LINKS_MAX: Final = 12
 SPREAD: Final = 0x9E3779B97F4A7C15

@@ -5,8 +5,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from agent.coordinator.scaling.core.daily_forecast import DailyForecaster
-from agent.coordinator.scaling.core.forecast import Band, Seasonal
+from agent.fleet.coordinator.scaling.core.daily_forecast import DailyForecaster
+from agent.fleet.coordinator.scaling.core.forecast import Band, Seasonal
 from agent.tools.sim.traffic import DAY, Trace
 
 SURE: Final = 0.8

@@ -7,9 +7,9 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-from agent.coordinator.timeseries.reader import INFER, Options, read_series, sampling_interval
-from agent.coordinator.timeseries.table import BYTES_MAX
-from agent.coordinator.timeseries.times import iso
+from agent.fleet.coordinator.timeseries.reader import INFER, Options, read_series, sampling_interval
+from agent.fleet.coordinator.timeseries.table import BYTES_MAX
+from agent.fleet.coordinator.timeseries.times import iso
 
 DAY: Final = 1_440
 LENGTH_MAX: Final = 2_000_000

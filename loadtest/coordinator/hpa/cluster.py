@@ -18,8 +18,8 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agent.control.client import ControlClient, Identity
 from agent.core.host_port import host_and_port
+from agent.fleet.control.client import ControlClient, Identity
 from agent.runtime.log import Logger
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.net import host_certificate

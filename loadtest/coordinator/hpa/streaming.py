@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 from statistics import fmean
 
-from agent.control.client import ControlClient
+from agent.fleet.control.client import ControlClient
 from loadtest.coordinator.hpa.cluster import DEPLOYMENTS, PODS, WINDOW_S, Cluster, Sample
 
 TARGET = 0.7

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from agent.coordinator.anomaly.observations import Failure, InsightsReport
-from agent.coordinator.failure.budget import Replica
-from agent.coordinator.failure.evidence import Evidence, missing_evidence
-from agent.features.insights.predictions import Predictions
-from agent.features.insights.sampler import Reading
-from agent.features.insights.status import Signal
+from agent.fleet.coordinator.anomaly.observations import Failure, InsightsReport
+from agent.fleet.coordinator.failure.budget import Replica
+from agent.fleet.coordinator.failure.evidence import Evidence, missing_evidence
+from agent.fleet.insights.predictions import Predictions
+from agent.fleet.insights.sampler import Reading
+from agent.fleet.insights.status import Signal
 from loadtest.insights.memory.recording import LIMIT, STEP_S, RecordedReplica, Recording, Run
 
 SOURCES: Final = ("kubernetes", "metrics_url", "cgroup")

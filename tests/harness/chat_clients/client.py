@@ -1,6 +1,6 @@
 """A chat client that a test drives by hand."""
 
-from agent.chat.conversations.quoting import speech_of
+from agent.roleplay.chat.conversations.quoting import speech_of
 from tests.harness.chat_clients.memory_store import MemoryStore
 
 

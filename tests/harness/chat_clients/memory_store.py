@@ -8,19 +8,19 @@ from typing import NamedTuple
 
 from msgspec.json import decode, encode
 
-from agent.chat.completions.model_output import ModelOutput
-from agent.chat.conversations import branches, forgetting, importing, recalled_branches, redaction
-from agent.chat.conversations import conversation_model as conversation
-from agent.chat.conversations.conversation_model import MESSAGES
-from agent.chat.conversations.stored_message import merge_versions
-from agent.chat.indexes.speech import passage_of
-from agent.chat.personas.context_model import Context, ContextQuery, SimilarChat
-from agent.chat.personas.model import ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
-from agent.chat.turns.begin import begin
-from agent.chat.turns.calls import PersonaCalls
-from agent.chat.turns.model import TurnRequest
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import Editor
+from agent.roleplay.chat.completions.model_output import ModelOutput
+from agent.roleplay.chat.conversations import branches, forgetting, importing, recalled_branches, redaction
+from agent.roleplay.chat.conversations import conversation_model as conversation
+from agent.roleplay.chat.conversations.conversation_model import MESSAGES
+from agent.roleplay.chat.conversations.stored_message import merge_versions
+from agent.roleplay.chat.indexes.speech import passage_of
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, SimilarChat
+from agent.roleplay.chat.personas.model import ConversationEdit, ImportedMessage, MessageEdit, MessageImport, NewMessage
+from agent.roleplay.chat.turns.begin import begin
+from agent.roleplay.chat.turns.calls import PersonaCalls
+from agent.roleplay.chat.turns.model import TurnRequest
 from tests.harness.completions import event
 
 PERSONA = "mira"

@@ -12,10 +12,10 @@ import time
 from msgspec import to_builtins
 from msgspec.structs import replace
 
-from agent.chat.conversations.stored_message import Alternative, StoredMessage
-from agent.chat.transcripts.continuation import Continuation
-from agent.chat.transcripts.messages import DELETED, GENERATED_BY, NOTES, ClientNotes, KeptMessage, SentMessage
-from agent.chat.transcripts.wording import line_key
+from agent.roleplay.chat.conversations.stored_message import Alternative, StoredMessage
+from agent.roleplay.chat.transcripts.continuation import Continuation
+from agent.roleplay.chat.transcripts.messages import DELETED, GENERATED_BY, NOTES, ClientNotes, KeptMessage, SentMessage
+from agent.roleplay.chat.transcripts.wording import line_key
 
 NOW = time.time() + 86_400
 """The chats stay current, however long the tests run."""

@@ -1,6 +1,7 @@
 """A user who writes, swipes, continues, edits, deletes, branches, returns and opens chats through a preset, and knows what was said.
 
-A request can be truly ambiguous. The player avoids those, and `tests/unit/chat/test_ambiguous_requests.py` names each with its outcome.
+A request can be truly ambiguous. The player avoids those, and `tests/roleplay/unit/chat/test_ambiguous_requests.py` names each with its
+outcome.
 """
 
 import json

@@ -8,19 +8,6 @@ from unittest.mock import Mock, patch
 
 from msgspec.json import decode, encode
 
-from agent.chat.admission import Admission
-from agent.chat.config import ChatConfig
-from agent.chat.handlers.conversations import ConversationApi
-from agent.chat.handlers.personas import PersonaApi
-from agent.chat.handlers.replies import ReplyApi
-from agent.chat.handlers.user_chats import UserChatApi
-from agent.chat.memories.recall import Recall
-from agent.chat.memories.writes import Memories
-from agent.chat.personas.layout import ChatRequests
-from agent.chat.replies.live import Replies
-from agent.chat.search.context_api import ContextApi
-from agent.chat.search.searches import Searches
-from agent.chat.turns.api import TurnApi
 from agent.core.http.head import RequestHead
 from agent.documents.api.subjects import SubjectApi
 from agent.documents.config import DocumentsConfig
@@ -31,10 +18,23 @@ from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.upkeep.periodic import Upkeep
 from agent.features.documents.extensions import EXTENSIONS
+from agent.roleplay.chat.admission import Admission
+from agent.roleplay.chat.config import ChatConfig
+from agent.roleplay.chat.handlers.conversations import ConversationApi
+from agent.roleplay.chat.handlers.personas import PersonaApi
+from agent.roleplay.chat.handlers.replies import ReplyApi
+from agent.roleplay.chat.handlers.user_chats import UserChatApi
+from agent.roleplay.chat.memories.recall import Recall
+from agent.roleplay.chat.memories.writes import Memories
+from agent.roleplay.chat.personas.layout import ChatRequests
+from agent.roleplay.chat.replies.live import Replies
+from agent.roleplay.chat.search.context_api import ContextApi
+from agent.roleplay.chat.search.searches import Searches
+from agent.roleplay.chat.turns.api import TurnApi
 from agent.runtime.api.call import BufferedCall
 from agent.runtime.api.plan import CallPlan, Route, Sender
+from tests.documents.sim.services import Delays, SimulatedDatabase, SimulatedWorker
 from tests.harness.chat_clients.virtual_time import InlineExecutor
-from tests.sim.documents.services import Delays, SimulatedDatabase, SimulatedWorker
 
 
 class Owner:

@@ -4,7 +4,7 @@ import asyncio
 from concurrent.futures import Executor, Future
 from functools import wraps
 
-from tests.sim.loop import SimulatedLoop
+from tests.harness.simulated_loop import SimulatedLoop
 
 
 class InlineExecutor(Executor):

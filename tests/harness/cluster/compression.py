@@ -1,8 +1,8 @@
 """Compresses frames as memberlist does, to test the agent's decompression."""
 
-from agent.core.swim.envelope import Envelope
-from agent.core.swim.lzw import CLEAR, CODE_MAX, END
-from agent.core.swim.schema import COMPRESSED, pack_body
+from agent.cluster.swim.envelope import Envelope
+from agent.cluster.swim.lzw import CLEAR, CODE_MAX, END
+from agent.cluster.swim.schema import COMPRESSED, pack_body
 
 
 def compress(data: bytes) -> bytes:

@@ -1,6 +1,6 @@
 """A fake `agent.cluster.node.ClusterNode` for the data path: in-process members with instant delivery.
 
-tests/contract/test_cluster_node.py runs the same tests on it and on the real node.
+tests/cluster/contract/test_cluster_node.py runs the same tests on it and on the real node.
 """
 
 import asyncio
@@ -9,11 +9,11 @@ from typing import Any
 
 from msgspec import Struct
 
-from agent.core.gossip.bloom import may_hold
-from agent.core.gossip.contexts import decode_context, encode_context
-from agent.core.gossip.facts import EndpointReports, Load
-from agent.core.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, ReportedLoad
-from agent.core.gossip.messages import Invalidation, Stream
+from agent.cluster.gossip.bloom import may_hold
+from agent.cluster.gossip.contexts import decode_context, encode_context
+from agent.cluster.gossip.facts import EndpointReports, Load
+from agent.cluster.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, ReportedLoad
+from agent.cluster.gossip.messages import Invalidation, Stream
 
 NAME_BYTES_MAX = 400
 GOSSIP_INTERVAL_S = 0.05

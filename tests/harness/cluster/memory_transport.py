@@ -3,8 +3,8 @@
 import asyncio
 from collections import deque
 
-from agent.core.swim.messages import Place
-from agent.runtime.transport import Receiver
+from agent.cluster.swim.messages import Place
+from agent.cluster.transport import Receiver
 
 WINDOW_BYTES = 65_536
 

@@ -15,16 +15,16 @@ from typing import Any
 
 import uvloop
 
-from agent.core.swim.config import LOCAL
-from agent.core.swim.core import Swim
-from agent.core.swim.envelope import Envelope
-from agent.core.swim.io import Deliver, Effect, Input, Join, Leave, MemberEvent, PacketIn
-from agent.core.swim.messages import STATE_NAMES, NodeState, Ping
-from agent.core.swim.serf import encode_tags, leave_intent
-from agent.core.swim.wire import encoded_size
-from agent.runtime.driver import Driver
+from agent.cluster.swim.config import LOCAL
+from agent.cluster.swim.core import Swim
+from agent.cluster.swim.envelope import Envelope
+from agent.cluster.swim.io import Deliver, Effect, Input, Join, Leave, MemberEvent, PacketIn
+from agent.cluster.swim.messages import STATE_NAMES, NodeState, Ping
+from agent.cluster.swim.serf import encode_tags, leave_intent
+from agent.cluster.swim.wire import encoded_size
+from agent.cluster.transport.driver import Driver
+from agent.cluster.transport.sockets import SocketTransport
 from agent.runtime.log import Logger
-from agent.runtime.transport.sockets import SocketTransport
 from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 

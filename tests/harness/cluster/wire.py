@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
-from agent.core.gossip.bloom import KEYS_MAX, Builder
-from agent.core.gossip.facts import HotKeys
-from agent.core.swim.messages import Message
-from agent.core.swim.stream import encode_slices
-from agent.core.swim.wire import COMPOUND_BYTES, PART_BYTES
+from agent.cluster.gossip.bloom import KEYS_MAX, Builder
+from agent.cluster.gossip.facts import HotKeys
+from agent.cluster.swim.messages import Message
+from agent.cluster.swim.stream import encode_slices
+from agent.cluster.swim.wire import COMPOUND_BYTES, PART_BYTES
 
 
 def encode_stream(message: Message) -> bytes:

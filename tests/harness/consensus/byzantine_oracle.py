@@ -4,8 +4,8 @@ from msgspec import Struct
 
 from agent.consensus.replica import io
 from agent.consensus.replica.log import COMMAND, Entry
-from agent.tools.sim.byzantine.node import Node
-from agent.tools.sim.consensus.oracle import Violation
+from tests.simulators.byzantine.node import Node
+from tests.simulators.consensus.oracle import Violation
 
 ADVERSARY_PREFIX = b"liar's "
 """Prefix of commands that a Byzantine member proposes in its own name, which is legitimate."""

@@ -11,12 +11,12 @@ from agent.consensus.pbft.messages import Message
 from agent.consensus.pbft.wire import WireError, decode, encode
 from agent.consensus.replica import io
 from agent.consensus.replica.log import Members, Peer, Recovered, SnapshotMeta
-from agent.tools.sim.byzantine.keys import Keys
-from agent.tools.sim.byzantine.node import BEGINNING, Node
-from agent.tools.sim.engine import Engine
-from agent.tools.sim.network import Network, NetworkConfig
 from tests.harness.consensus.adversaries import ADVERSARIES, Adversary
 from tests.harness.consensus.byzantine_oracle import Oracle
+from tests.simulators.byzantine.keys import Keys
+from tests.simulators.byzantine.node import BEGINNING, Node
+from tests.simulators.engine import Engine
+from tests.simulators.network import Network, NetworkConfig
 
 CONTEXT = b"simulated"
 BURST_S = 0.1

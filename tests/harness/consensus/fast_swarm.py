@@ -17,13 +17,13 @@ from agent.consensus.raft.messages import Append, FastRecord
 from agent.consensus.raft.wire import decode, encode
 from agent.consensus.replica.io import FastDecided, FastPropose, FastUndecided, Propose, Send
 from agent.consensus.replica.log import Recovered
-from agent.tools.sim.consensus.cores import RAFT_FAST
-from agent.tools.sim.consensus.driver import Driver
-from agent.tools.sim.consensus.host import Host, Reply, Response, Waiter
-from agent.tools.sim.consensus.machine import REGISTRY, Command, envelope
-from agent.tools.sim.consensus.run import Core
-from agent.tools.sim.consensus.service import Service
-from agent.tools.sim.consensus.swarm import ConsensusSwarm
+from tests.simulators.consensus.cores import RAFT_FAST
+from tests.simulators.consensus.driver import Driver
+from tests.simulators.consensus.host import Host, Reply, Response, Waiter
+from tests.simulators.consensus.machine import REGISTRY, Command, envelope
+from tests.simulators.consensus.run import Core
+from tests.simulators.consensus.service import Service
+from tests.simulators.consensus.swarm import ConsensusSwarm
 
 CONFIG = replace(RAFT_FAST, fast_timeout_s=0.1, fast_hold_s=0.2)
 LIMITS = Limits()

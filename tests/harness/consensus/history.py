@@ -1,4 +1,4 @@
-"""Models and history checks that only tests use. The checker itself is in `agent.tools.sim.history`."""
+"""Models and history checks that only tests use. The checker itself is in `tests.simulators.history`."""
 
 import json
 from collections import Counter
@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from math import inf
 from typing import Any
 
-from agent.tools.sim.history.linearizable import check
-from agent.tools.sim.history.models import REFUSED, Model, OneKey
-from agent.tools.sim.history.operation import Operation
+from tests.simulators.history.linearizable import check
+from tests.simulators.history.models import REFUSED, Model, OneKey
+from tests.simulators.history.operation import Operation
 
 
 class Text(OneKey):

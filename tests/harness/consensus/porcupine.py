@@ -2,7 +2,7 @@
 
 import re
 
-from agent.tools.sim.history.operation import Operation
+from tests.simulators.history.operation import Operation
 
 ETCD = re.compile(r"INFO\s+jepsen\.util\s+-\s+(\d+)\s+:(invoke|ok|fail|info)\s+:(read|write|cas)\s+(.+)")
 TEXT = re.compile(r'\{:process (\d+), :type :(invoke|ok), :f :(get|put|append), :key "(.*)", :value (?:nil|"(.*)")\}')

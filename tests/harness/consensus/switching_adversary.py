@@ -7,9 +7,9 @@ from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.modes.core.messages import EpochMessage, Message
 from agent.consensus.modes.core.signing import context_of
 from agent.consensus.replica.log import Entry
-from agent.tools.sim.mode_switching import GROUP, Group, SwitchingScenario, simulate
 from tests.harness.consensus.adversaries import ADVERSARIES, Adversary
 from tests.harness.consensus.byzantine_oracle import ADVERSARY_PREFIX
+from tests.simulators.mode_switching import GROUP, Group, SwitchingScenario, simulate
 
 FAULTY = 1
 

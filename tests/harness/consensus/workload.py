@@ -7,14 +7,14 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-from agent.tools.sim.history.exactly_once import misapplied
-from agent.tools.sim.history.linearizable import check
-from agent.tools.sim.history.models import Counter, Register
-from agent.tools.sim.history.operation import Operation, Recorder, dump
-from agent.tools.sim.history.report import explain
 from tests.harness.consensus.history import miscounted
 from tests.harness.consensus.state_client import Refused, StoreClient, Unknown
 from tests.harness.wait import wait_until
+from tests.simulators.history.exactly_once import misapplied
+from tests.simulators.history.linearizable import check
+from tests.simulators.history.models import Counter, Register
+from tests.simulators.history.operation import Operation, Recorder, dump
+from tests.simulators.history.report import explain
 
 KEYS = 3
 OPERATIONS_A_KEY = 150

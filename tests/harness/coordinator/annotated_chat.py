@@ -3,7 +3,7 @@
 import httpx
 
 from agent.core.pod_environment import SERVICES_VARIABLE
-from agent.injector.constants import MTLS
+from agent.fleet.injector.constants import MTLS
 from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.chat_pods import ChatFleet, ChatPod
 from tests.harness.kubernetes.discovery import run_injector

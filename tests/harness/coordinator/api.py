@@ -4,13 +4,13 @@ import hashlib
 import time
 from typing import Any
 
-from agent.coordinator.audit import Audit
-from agent.coordinator.config import CoordinatorConfig, CoordinatorToken
-from agent.coordinator.fleet import Fleet
-from agent.coordinator.part import Context
-from agent.coordinator.service import Coordinator
-from agent.coordinator.store.memory import MemoryStore
 from agent.features.coordinator.feature import parts
+from agent.fleet.coordinator.audit import Audit
+from agent.fleet.coordinator.config import CoordinatorConfig, CoordinatorToken
+from agent.fleet.coordinator.fleet import Fleet
+from agent.fleet.coordinator.part import Context
+from agent.fleet.coordinator.service import Coordinator
+from agent.fleet.coordinator.store.memory import MemoryStore
 from agent.runtime.log import Logger
 from tests.harness.state.sidecar import LoopThread
 from tests.harness.wait import wait_until

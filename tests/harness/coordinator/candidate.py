@@ -7,9 +7,9 @@ import asyncio
 import sys
 from uuid import uuid4
 
-from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.store import etcd, group
-from agent.coordinator.store.interfaces import Store, StoreError, TermOver
+from agent.fleet.coordinator.config import CoordinatorStore
+from agent.fleet.coordinator.store import etcd, group
+from agent.fleet.coordinator.store.interfaces import Store, StoreError, TermOver
 
 LEADER_KEY = "chief"
 BEATS = "beats/"

@@ -5,11 +5,11 @@ from typing import Any
 
 import uvloop
 
-from agent.control.client import ControlClient, Identity
-from agent.coordinator.fleet import AgentRecord, Fleet, Happening
-from agent.coordinator.stream import AgentStream
-from agent.core.control.lease import Timings
-from agent.core.swim.messages import Place
+from agent.cluster.swim.messages import Place
+from agent.fleet.control.client import ControlClient, Identity
+from agent.fleet.control.core.lease import Timings
+from agent.fleet.coordinator.fleet import AgentRecord, Fleet, Happening
+from agent.fleet.coordinator.stream import AgentStream
 from agent.runtime.log import Logger
 
 KEY = bytes(range(32))

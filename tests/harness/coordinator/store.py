@@ -4,11 +4,11 @@ import itertools
 
 import pytest
 
-from agent.coordinator.config import CoordinatorStore
-from agent.coordinator.store.etcd import EtcdStore
-from agent.coordinator.store.group import GroupStore
-from agent.coordinator.store.interfaces import Store
-from agent.coordinator.store.memory import MemoryStore
+from agent.fleet.coordinator.config import CoordinatorStore
+from agent.fleet.coordinator.store.etcd import EtcdStore
+from agent.fleet.coordinator.store.group import GroupStore
+from agent.fleet.coordinator.store.interfaces import Store
+from agent.fleet.coordinator.store.memory import MemoryStore
 from tests.harness.consensus.group import Group as Agents
 from tests.harness.coordinator.etcd import BINARY, MISSING, Etcd
 from tests.harness.state.sidecar import StateThread

@@ -11,10 +11,10 @@ from pathlib import Path
 
 def main():
     sys.path.insert(0, os.getcwd())
-    from agent.cells.cell import Cell
-    from agent.cells.moves.target import MoveTarget
-    from agent.cells.routing.gathering import Gathering
     from agent.cli.main import main
+    from agent.roleplay.cells.cell import Cell
+    from agent.roleplay.cells.moves.target import MoveTarget
+    from agent.roleplay.cells.routing.gathering import Gathering
 
     folder = Path(sys.argv[1])
     commit = Cell.commit

@@ -7,10 +7,10 @@ import time
 from contextlib import suppress
 from itertools import count
 
-from agent.tools.sim.history.models import Register
-from agent.tools.sim.history.operation import Operation, Recorder
 from pilotfish import AgentUnreachable, OutcomeUnknown, Unavailable, Update
 from tests.harness.consensus.history import linearizable
+from tests.simulators.history.models import Register
+from tests.simulators.history.operation import Operation, Recorder
 
 STALENESS_S = 1.0
 

@@ -12,11 +12,11 @@ from itertools import count
 
 
 def write_first_layout():
-    from agent.chat.migrations.gate import Migration
-    from agent.chat.personas import ids
-    from agent.chat.personas.layout import PersonaLayout
     from agent.documents.api.routes import Routes
     from agent.documents.keys import DocumentKey
+    from agent.roleplay.chat.migrations.gate import Migration
+    from agent.roleplay.chat.personas import ids
+    from agent.roleplay.chat.personas.layout import PersonaLayout
 
     async def serve_at_once(self):
         self._requests.migrating.clear()
@@ -33,8 +33,8 @@ def write_first_layout():
 
 
 def kill_after(last):
-    from agent.chat.migrations import parcels
     from agent.documents.service import DocumentService
+    from agent.roleplay.chat.migrations import parcels
 
     parcels.ROUND_ENTRIES = 100
     commits = count(1)
@@ -48,8 +48,8 @@ def kill_after(last):
 
 
 def hold():
-    from agent.chat.migrations import gate
-    from agent.chat.migrations.mover import Mover
+    from agent.roleplay.chat.migrations import gate
+    from agent.roleplay.chat.migrations.mover import Mover
 
     async def stay(self):
         pass

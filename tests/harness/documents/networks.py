@@ -5,7 +5,7 @@ Agents reach each other directly in both, because the chart excludes those ports
 
 from contextlib import ExitStack
 
-from tests.compat.builds import Agent
+from tests.across.compat.builds import Agent
 from tests.harness.agent import AgentProcess
 from tests.harness.kubernetes.mesh import Mesh
 from tests.harness.net.addresses import loopback_address

@@ -8,9 +8,6 @@ from itertools import count
 
 import httpx
 
-from agent.tools.sim.history.exactly_once import misapplied
-from agent.tools.sim.history.models import Register
-from agent.tools.sim.history.operation import Recorder
 from tests.harness.cluster.mesh import KEY, OTHER_KEY
 from tests.harness.command import pilotfish
 from tests.harness.consensus.history import linearizable, miscounted
@@ -20,6 +17,9 @@ from tests.harness.faults.cell import Deployment
 from tests.harness.faults.http import default_sidecar, send
 from tests.harness.faults.injection import Machines, dropping, paused, stuttering
 from tests.harness.wait import wait_until
+from tests.simulators.history.exactly_once import misapplied
+from tests.simulators.history.models import Register
+from tests.simulators.history.operation import Recorder
 
 VOTERS = ("a", "b", "c")
 LEADER = "a"

@@ -7,7 +7,6 @@ from itertools import count
 
 import httpx
 
-from agent.tools.sim.history.operation import Recorder
 from tests.harness.agent import AgentProcess
 from tests.harness.faults.cell import Deployment
 from tests.harness.faults.http import send
@@ -16,6 +15,7 @@ from tests.harness.net.slow_link import SlowLink
 from tests.harness.objects.staleness import invented_reads
 from tests.harness.redis.servers import GROUP, RedisSentinel, RedisServer
 from tests.harness.wait import wait_until
+from tests.simulators.history.operation import Recorder
 
 AGENTS = ("a", "b")
 SENTINEL_DOWN_AFTER_MS = 5000

@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.cli.monitoring.budget import Objective
 from agent.cli.monitoring.rules import rules
-from tests.compat.builds import last_release
+from tests.across.compat.builds import last_release
 from tests.harness.command import pilotfish
 from tests.harness.documents.networks import BesideRelease, PlainNetwork, StrictMtls
 from tests.harness.faults.cell import KEYS, Cell, Deployment, Measurement, Report

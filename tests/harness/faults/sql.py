@@ -7,11 +7,11 @@ from itertools import count
 import psycopg
 
 from agent.documents.storage.watchdog import WatchedSocket
-from agent.tools.sim.history.exactly_once import misapplied
 from tests.harness.faults.cell import Deployment, RequestError
 from tests.harness.faults.injection import paused
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
+from tests.simulators.history.exactly_once import misapplied
 
 SHARDS = ("a", "b")
 SCHEMA = "CREATE TABLE orders (customer int, number int)"

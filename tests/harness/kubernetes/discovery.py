@@ -8,7 +8,7 @@ import httpx
 from aiohttp import web
 from websockets.sync.client import connect
 
-from agent.core.discovery.messages import PATH
+from agent.fleet.discovery.messages import PATH
 from tests.harness.agent import AgentProcess
 from tests.harness.kubernetes.injector import InjectorProcess
 from tests.harness.kubernetes.watch_api import WatchApi

@@ -9,7 +9,7 @@ from jsonschema.validators import Draft202012Validator
 from kubernetes_validate.utils import all_versions, schema_contents
 from referencing import Registry, Resource
 
-from agent.core.quantities import amount
+from agent.fleet.kubernetes.quantities import amount
 
 VERSIONS = ("1.27", "1.29", "1.33", "1.37")
 """From before native sidecars to the newest version."""

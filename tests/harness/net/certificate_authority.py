@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from agent.runtime.transport.tls import TlsFiles
+from agent.runtime.tls.mutual import TlsFiles
 
 SIGNS_CERTIFICATES = x509.KeyUsage(
     digital_signature=True,

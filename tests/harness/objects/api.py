@@ -5,14 +5,14 @@ from typing import Any
 
 import jsonschema
 
-from agent.core.objects.config import ObjectsConfig
-from agent.objects.api import ObjectsApi
-from agent.objects.endpoints import API
-from agent.objects.service import ObjectService
+from agent.cache.objects.api import ObjectsApi
+from agent.cache.objects.core.config import ObjectsConfig
+from agent.cache.objects.endpoints import API
+from agent.cache.objects.service import ObjectService
+from agent.cache.redis.interfaces import Tier
 from agent.runtime.api import openapi
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
-from agent.runtime.redis.interfaces import Tier
 from tests.harness.proxy.client import RawClient, Reply
 from tests.harness.redis.memory_tier import MemoryTier
 from tests.harness.state.sidecar import LoopThread

@@ -1,6 +1,6 @@
 """Real agents that share objects, with clients and link faults.
 
-Every read and write is recorded for the checkers in `agent.tools.sim.history`.
+Every read and write is recorded for the checkers in `tests.simulators.history`.
 """
 
 import http.client
@@ -12,12 +12,12 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from agent.core.objects import version as versions
-from agent.tools.sim.history.operation import Operation, Recorder
+from agent.cache.objects.core import version as versions
 from tests.harness.agent import AgentProcess
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.objects.versions import wins
 from tests.harness.wait import wait_until
+from tests.simulators.history.operation import Operation, Recorder
 
 SEEDS: Final = range(1, 1 + int(os.environ.get("COHERENCE_SEEDS", "1")))
 """Seeds of the fault schedules."""
@@ -230,9 +230,9 @@ def disturb(links: list[SlowLink], random: Random, seconds: float) -> None:
 BROKEN: Final = """
 import sys
 sys.path.insert(0, {root!r})
-import agent.core.objects.guards as guards
-import agent.core.objects.store as store
-import agent.objects.reading as reading
+import agent.cache.objects.core.guards as guards
+import agent.cache.objects.core.store as store
+import agent.cache.objects.reading as reading
 {patch}
 """
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import uvloop
 
-from agent.core.objects.config import NamespaceConfig, ObjectsConfig
-from agent.core.objects.store import Namespace
-from agent.objects.put_request import PutRequest
-from agent.objects.service import ObjectService
-from agent.runtime.redis.interfaces import Tier
+from agent.cache.objects.core.config import NamespaceConfig, ObjectsConfig
+from agent.cache.objects.core.store import Namespace
+from agent.cache.objects.put_request import PutRequest
+from agent.cache.objects.service import ObjectService
+from agent.cache.redis.interfaces import Tier
 from tests.harness.redis.memory_tier import MemoryTier
 
 

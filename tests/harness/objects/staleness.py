@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from itertools import accumulate
 from typing import Any
 
-from agent.tools.sim.history.operation import Operation
+from tests.simulators.history.operation import Operation
 
 WRITES = ("put", "delete")
 

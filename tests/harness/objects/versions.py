@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.objects.version import Version
+from agent.cache.objects.core.version import Version
 
 BEFORE: Final = "before"
 SAME: Final = "same"

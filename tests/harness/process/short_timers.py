@@ -11,26 +11,26 @@ from pkgutil import resolve_name
 
 WRAPPER = (sys.executable, "-P", __file__)
 DURATIONS = {
-    "agent.chat.completions.context_limits:LIFETIME_S": 1.0,
-    "agent.chat.indexes.scopes:IDLE_S": 0.01,
-    "agent.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
-    "agent.core.cache.freshness:HEURISTIC_MAX_S": 3.0,
+    "agent.roleplay.chat.completions.context_limits:LIFETIME_S": 1.0,
+    "agent.roleplay.chat.indexes.scopes:IDLE_S": 0.01,
+    "agent.roleplay.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
+    "agent.cache.http.freshness:HEURISTIC_MAX_S": 3.0,
     "agent.documents.changes.progress:FORGET_AFTER_S": 8.0,
-    "agent.events.follower:LAPSED_S": 6.0,
-    "agent.events.follower:RENEW_S": 2.0,
-    "agent.features.insights.advisor:EVIDENCE_TTL_S": 8.0,
-    "agent.objects.purges:RETENTION_MS": 6000,
+    "agent.roleplay.events.follower:LAPSED_S": 6.0,
+    "agent.roleplay.events.follower:RENEW_S": 2.0,
+    "agent.fleet.insights.advisor:EVIDENCE_TTL_S": 8.0,
+    "agent.cache.objects.purges:RETENTION_MS": 6000,
     "agent.proxy.remote_cache.hotlist:LASTS_S": 1.0,
     "agent.proxy.remote_cache.hotlist:WRITE_S": 2.0,
     "agent.proxy.remote_cache.purges:PURGE_MARGIN_MS": 4000,
     "agent.proxy.remote_cache.tiers:TTL_S_MAX": 2.0,
     "agent.proxy.upstream.private_pools:IDLE_S": 6.0,
-    "agent.runtime.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
+    "agent.documents.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
     "agent.runtime.garbage_collection:AGAIN_S": 3.0,
-    "agent.chat.local_request:SILENCE_S": 6.0,
+    "agent.roleplay.chat.local_request:SILENCE_S": 6.0,
     "agent.runtime.peers.transport:AGE_S": 1.0,
-    "agent.scenes.ordering:POINTER_TTL_S": 4.0,
-    "agent.scenes.records:ORPHAN_S": 8.0,
+    "agent.roleplay.scenes.ordering:POINTER_TTL_S": 4.0,
+    "agent.roleplay.scenes.records:ORPHAN_S": 8.0,
 }
 
 
@@ -46,9 +46,9 @@ def shorten():
         module, name = constant.split(":")
         assert resolve_name(constant) > duration
         setattr(resolve_name(module), name, duration)
-    gateway = resolve_name("agent.browser.gateway")
+    gateway = resolve_name("agent.roleplay.browser.gateway")
     gateway._PREFLIGHT = gateway._PREFLIGHT.replace(b"Max-Age: 7200", b"Max-Age: 2")
-    membership = resolve_name("agent.core.swim.config:LOCAL")
+    membership = resolve_name("agent.cluster.swim.config:LOCAL")
     force_setattr(membership, "gossip_to_the_dead_s", 4.0)
     force_setattr(membership, "reap_s", 5.0)
 
@@ -72,13 +72,13 @@ def main():
     from agent.cli.main import main
 
     shorten()
-    log_calls("search index", "agent.chat.indexes.scopes:ActiveScopes.drop", "drop_idle")
+    log_calls("search index", "agent.roleplay.chat.indexes.scopes:ActiveScopes.drop", "drop_idle")
     log_calls("garbage", "agent.runtime.garbage_collection:Collector.settle", "poll")
     log_calls("tombstone", "agent.documents.partitions.partition:Partition.forget", "_collect")
     log_calls("link", "agent.runtime.peers.link:Link.hand_over", "on_open")
     log_calls("webhook progress", "agent.documents.crdt.editor:Editor.remove", "write")
     log_calls("preflight", "agent.runtime.api.call:Call.reply", "_serve_unlisted")
-    log_calls("member", "agent.core.swim.members:Members.reap", "on_reap_due")
+    log_calls("member", "agent.cluster.swim.members:Members.reap", "on_reap_due")
     log_calls("replica", "agent.documents.replication.core.roster:Roster.retire", "expire")
     return main(sys.argv[sys.argv.index("-m") + 2 :])
 

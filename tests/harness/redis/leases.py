@@ -1,6 +1,6 @@
 """Reads the lease in a stored value, which in the agent only the Lua scripts do."""
 
-from agent.runtime.redis.layout import _LEASE, LEASE_BYTES, LEASE_MAGIC
+from agent.cache.redis.layout import _LEASE, LEASE_BYTES, LEASE_MAGIC
 
 
 def split(value: bytes) -> tuple[int, int, bytes]:

@@ -17,7 +17,7 @@ FAILURES = (RedisError, OSError, AttributeError)
 
 def keys_in(slots: Sequence[int], each: int, word: str = "k") -> list[str]:
     """This many keys in each slot."""
-    from agent.core.rediscluster.slots import key_slot
+    from agent.cache.redis.cluster.slots import key_slot
 
     wanted = dict.fromkeys(slots, each)
     found = []

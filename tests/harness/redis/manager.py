@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from msgspec import structs
 
-from agent.core.rediscluster.plan import Move
-from agent.core.rediscluster.repair import repairs, slots_to_count
-from agent.runtime.redis.manager.fleet import Fleet
-from agent.runtime.redis.manager.manager_lock import client_name
-from agent.runtime.redis.manager.mover import Mover
-from agent.runtime.redis.manager.node import ConnectionOptions
-from agent.runtime.redis.manager.throttle import RateLimits, Throttle
+from agent.cache.redis.cluster.plan import Move
+from agent.cache.redis.cluster.repair import repairs, slots_to_count
+from agent.cache.redis.manager.fleet import Fleet
+from agent.cache.redis.manager.manager_lock import client_name
+from agent.cache.redis.manager.mover import Mover
+from agent.cache.redis.manager.node import ConnectionOptions
+from agent.cache.redis.manager.throttle import RateLimits, Throttle
 from tests.harness.redis.servers import NODE_TIMEOUT_MS, RedisCluster
 
 FLEETS: list[Fleet] = []

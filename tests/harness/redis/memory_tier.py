@@ -3,10 +3,10 @@
 from collections.abc import Callable, Sequence
 from time import time
 
-from agent.core.objects.record import NEGATIVE, TOMBSTONE
-from agent.core.objects.version import Version
-from agent.runtime.redis import layout
-from agent.runtime.redis.interfaces import (
+from agent.cache.objects.core.record import NEGATIVE, TOMBSTONE
+from agent.cache.objects.core.version import Version
+from agent.cache.redis import layout
+from agent.cache.redis.interfaces import (
     LOG_END,
     Absent,
     Continuity,
@@ -24,7 +24,7 @@ from agent.runtime.redis.interfaces import (
     Void,
     Wait,
 )
-from agent.runtime.redis.stats import TierStats
+from agent.cache.redis.stats import TierStats
 from tests.harness.redis.leases import split
 
 FLOOR = TOMBSTONE | NEGATIVE

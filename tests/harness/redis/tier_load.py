@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Callable
 from random import Random
 
-from agent.runtime.redis.interfaces import Key, Older, Stored, TierError
-from agent.runtime.redis.tier import RedisTier
+from agent.cache.redis.interfaces import Key, Older, Stored, TierError
+from agent.cache.redis.tier import RedisTier
 from tests.harness.redis.tiers import new_key, record, version
 
 BOUND_S = 60

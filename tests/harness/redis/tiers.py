@@ -7,10 +7,10 @@ from typing import Any
 
 import uvloop
 
-from agent.core.objects.version import Version, encode, first
-from agent.runtime.redis.config import TierConfig
-from agent.runtime.redis.interfaces import Key, Tier
-from agent.runtime.redis.tier import RedisTier
+from agent.cache.objects.core.version import Version, encode, first
+from agent.cache.redis.config import TierConfig
+from agent.cache.redis.interfaces import Key, Tier
+from agent.cache.redis.tier import RedisTier
 from tests.harness.redis.servers import GROUP, RedisCluster, RedisSentinel, RedisServer
 
 STAMP = 1_000_000 << 16

@@ -3,7 +3,7 @@
 import contextlib
 from typing import Any
 
-from agent.runtime.redis.layout import LEASE_BYTES
+from agent.cache.redis.layout import LEASE_BYTES
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import Mesh
 from tests.harness.proxy.client import RawClient, Reply

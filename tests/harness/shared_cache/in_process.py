@@ -6,11 +6,11 @@ from collections.abc import Awaitable
 from types import SimpleNamespace
 from typing import Any
 
+from agent.cache.peers.core.leases import FOUND
+from agent.cache.peers.core.messages import STORED
+from agent.cache.peers.service import PeerCache
 from agent.cluster.config import ClusterPeers
-from agent.cluster.peer_cache.service import PeerCache
-from agent.core.gossip.facts import CacheSharing, decode
-from agent.core.peer_cache.leases import FOUND
-from agent.core.peer_cache.messages import STORED
+from agent.cluster.gossip.facts import CacheSharing, decode
 from agent.runtime.log import Logger
 from tests.harness.wait import until
 

@@ -11,26 +11,26 @@ from typing import Any, Final
 
 import msgspec
 
+from agent.cache.redis.cluster.finding import CRITICAL, WARNING, Thresholds, worst
+from agent.cache.redis.cluster.load import Measures
+from agent.cache.redis.cluster.plan import Move, Rules, SlotMovePlan
+from agent.cache.redis.cluster.repair import Repair
+from agent.cache.redis.cluster.report import blocking
+from agent.cache.redis.manager import inspection
+from agent.cache.redis.manager.fleet import Fleet, Unreachable
+from agent.cache.redis.manager.gather import SamplingOptions
+from agent.cache.redis.manager.inspection import Inspection
+from agent.cache.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
+from agent.cache.redis.manager.mover import Mover, node_timeout
+from agent.cache.redis.manager.node import NodeError, ReplyError
+from agent.cache.redis.manager.rebalance import Outcome, Rebalance
+from agent.cache.redis.manager.repairer import Repairer
+from agent.cache.redis.manager.throttle import RateLimits, Throttle
 from agent.cli.cluster_text import print_result
 from agent.cli.commands.redis import output as text
 from agent.cli.commands.redis.hot_slots import reported_operations
 from agent.cli.commands.redis.target import RedisTarget, UsageError, where
 from agent.cli.escaping import plain
-from agent.core.rediscluster.finding import CRITICAL, WARNING, Thresholds, worst
-from agent.core.rediscluster.load import Measures
-from agent.core.rediscluster.plan import Move, Rules, SlotMovePlan
-from agent.core.rediscluster.repair import Repair
-from agent.core.rediscluster.report import blocking
-from agent.runtime.redis.manager import inspection
-from agent.runtime.redis.manager.fleet import Fleet, Unreachable
-from agent.runtime.redis.manager.gather import SamplingOptions
-from agent.runtime.redis.manager.inspection import Inspection
-from agent.runtime.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
-from agent.runtime.redis.manager.mover import Mover, node_timeout
-from agent.runtime.redis.manager.node import NodeError, ReplyError
-from agent.runtime.redis.manager.rebalance import Outcome, Rebalance
-from agent.runtime.redis.manager.repairer import Repairer
-from agent.runtime.redis.manager.throttle import RateLimits, Throttle
 
 FAILURES: Final = (Unreachable, NodeError, ReplyError, ClusterBusy)
 PROGRESS_S: Final = 5.0

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from agent.cache.redis.cluster.slots import SLOTS, key_slot
 from agent.cli import http_client
 from agent.cli.commands.redis.target import UsageError
-from agent.core.rediscluster.slots import SLOTS, key_slot
 
 BYTES_MAX: Final = 16 * 1024 * 1024
 

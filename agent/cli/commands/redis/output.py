@@ -7,18 +7,18 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from agent.cache.redis.cluster.finding import CRITICAL, INFO, WARNING, Finding
+from agent.cache.redis.cluster.load import weights
+from agent.cache.redis.cluster.plan import SlotMovePlan
+from agent.cache.redis.cluster.repair import ASSIGN, BRING_HOME, CLOSE, FINISH, SETTLE, Repair
+from agent.cache.redis.cluster.rows import Row
+from agent.cache.redis.cluster.slots import SLOTS, text
+from agent.cache.redis.cluster.topology import Topology
+from agent.cache.redis.cluster.units import size
+from agent.cache.redis.manager.inspection import CLUSTER, SENTINEL, Inspection
+from agent.cache.redis.manager.rebalance import Outcome
 from agent.cli.cluster_text import ago, columns
 from agent.cli.escaping import plain
-from agent.core.rediscluster.finding import CRITICAL, INFO, WARNING, Finding
-from agent.core.rediscluster.load import weights
-from agent.core.rediscluster.plan import SlotMovePlan
-from agent.core.rediscluster.repair import ASSIGN, BRING_HOME, CLOSE, FINISH, SETTLE, Repair
-from agent.core.rediscluster.rows import Row
-from agent.core.rediscluster.slots import SLOTS, text
-from agent.core.rediscluster.topology import Topology
-from agent.core.rediscluster.units import size
-from agent.runtime.redis.manager.inspection import CLUSTER, SENTINEL, Inspection
-from agent.runtime.redis.manager.rebalance import Outcome
 
 SEVERITIES: Final = {CRITICAL: "bold red", WARNING: "yellow", INFO: "bright_black"}
 STATES: Final = {"up": "green", "suspected": "yellow", "unreachable": "red", "failed": "red"}

@@ -8,14 +8,14 @@ from pathlib import Path
 from msgspec import Struct, ValidationError, convert, to_builtins
 
 from agent.app.settings import ConfigError, load
+from agent.cache.redis.config import TierConfig, TierTls
+from agent.cache.redis.connect import credentials, tls_context
+from agent.cache.redis.interfaces import TierError
+from agent.cache.redis.manager.manager_lock import client_name
+from agent.cache.redis.manager.node import ConnectionOptions
+from agent.cache.redis.urls import expand
+from agent.cache.redis.validate import split_place
 from agent.framework.config import Settings
-from agent.runtime.redis.config import TierConfig, TierTls
-from agent.runtime.redis.connect import credentials, tls_context
-from agent.runtime.redis.interfaces import TierError
-from agent.runtime.redis.manager.manager_lock import client_name
-from agent.runtime.redis.manager.node import ConnectionOptions
-from agent.runtime.redis.urls import expand
-from agent.runtime.redis.validate import split_place
 
 
 class UsageError(Exception):

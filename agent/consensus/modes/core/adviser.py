@@ -1,6 +1,6 @@
 """Uses a trained model to recommend the mode and election timeout with the lowest command latency.
 
-A forest predicts log latency for each choice (`agent.ml.tune` trains it on simulations). Advice goes through the log within the
+A forest predicts log latency for each choice (`tests.simulators.tune` trains it on simulations). Advice goes through the log within the
 bounds of `epoch`, so a bad model costs only speed. It never selects the Byzantine mode.
 """
 

@@ -7,11 +7,11 @@ that are known to hold none. One that was meant for this provider loses only the
 import re
 from typing import Final, NamedTuple
 
-from agent.core.http.edits import HeaderEdits
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import ResponseHead, parse_response_head
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.table import RouteTarget
+from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.table import RouteTarget
 
 _NEUTRAL_HEADER: Final = re.compile(
     rb"host|connection|te|transfer-encoding|expect|content-(?:type|length|encoding|language)|accept(?:-encoding|-language|-charset)?"

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from agent.core.routing.cluster import Cluster
+from agent.proxy.routing.cluster import Cluster
 
 
 def only_routes(cluster: Cluster) -> bool:

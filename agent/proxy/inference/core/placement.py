@@ -8,14 +8,14 @@ import math
 from heapq import nsmallest
 from typing import Final
 
-from agent.core.routing.endpoint import Endpoint, hash_of
-from agent.core.routing.predictive.cluster import Locality, PredictiveCluster
-from agent.core.routing.predictive.cost import RequestClass
-from agent.core.routing.predictive.estimator import REPORT_TTL_S, Mean
 from agent.proxy.inference.core.prefix_index import PrefixIndex
 from agent.proxy.inference.core.prompt import Prompt
 from agent.proxy.inference.core.server_load import ServerLoad
 from agent.proxy.inference.core.speeds import SCALING_SAMPLES, PrefillModel, Signal, slowness
+from agent.proxy.routing.endpoint import Endpoint, hash_of
+from agent.proxy.routing.predictive.cluster import Locality, PredictiveCluster
+from agent.proxy.routing.predictive.cost import RequestClass
+from agent.proxy.routing.predictive.estimator import REPORT_TTL_S, Mean
 
 CANDIDATES: Final = 8
 LOAD_BOUND: Final = 1.5

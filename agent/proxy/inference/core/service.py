@@ -4,12 +4,12 @@ import json
 from fnmatch import fnmatchcase
 from typing import Final
 
-from agent.core.routing.cluster import Cluster
-from agent.core.routing.config import ModelApi
 from agent.proxy.inference.core.placement import Placer
 from agent.proxy.inference.core.reasoning_rates import ReasoningRates
 from agent.proxy.inference.core.stats import ServiceStats
 from agent.proxy.inference.core.stream_usage import UsageSupport
+from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import ModelApi
 
 EXPECTED_OUTPUT_MIN: Final = 1024
 PEAK_DECAY: Final = 0.95

@@ -6,7 +6,7 @@ from math import exp, log, sqrt
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from agent.core.routing.predictive.estimator import Mean
+from agent.proxy.routing.predictive.estimator import Mean
 
 SAMPLES_MAX: Final = 200
 SCALING_SAMPLES: Final = 8

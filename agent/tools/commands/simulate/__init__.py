@@ -1,1 +1,1 @@
-"""`pilotfish simulate` and `pilotfish cache-sim`: run protocols and policies in simulated time."""
+"""`pilotfish simulate` and `pilotfish cache-sim`: replay traces through the scaling and eviction policies."""

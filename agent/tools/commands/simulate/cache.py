@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from agent.core.cache.eviction import Node
+from agent.cache.eviction import Node
 from agent.tools.commands.simulate.reference_policies import NAMES, make
 
 MASK: Final = (1 << 64) - 1

@@ -4,9 +4,9 @@ import heapq
 from collections import OrderedDict
 from typing import Final, Protocol
 
-from agent.core.cache.eviction import NAMES as OFFERED
-from agent.core.cache.eviction import make_policy
-from agent.core.cache.eviction.base import Node, NodeList
+from agent.cache.eviction import NAMES as OFFERED
+from agent.cache.eviction import make_policy
+from agent.cache.eviction.base import Node, NodeList
 
 LIR_SHARE: Final = 0.99
 """Fraction of the capacity for blocks of low inter-reference recency (the paper's Lhirs is 1%)."""

@@ -9,8 +9,8 @@ from typing import Final
 import msgspec
 
 from agent.cli import series_options
-from agent.coordinator.scaling.core.engine import horizon
-from agent.coordinator.scaling.core.policy import HPA_BEHAVIOR, Ahead, Policy, Target
+from agent.fleet.coordinator.scaling.core.engine import horizon
+from agent.fleet.coordinator.scaling.core.policy import HPA_BEHAVIOR, Ahead, Policy, Target
 from agent.ml.dependencies import missing
 from agent.ml.forecast import OfflineForecast, backtest
 from agent.tools.sim import forecast_accuracy
@@ -23,6 +23,12 @@ REPLICAS_MAX: Final = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    simulations = parser.add_subparsers(dest="protocol", required=True)
+    _add_scaling_arguments(simulations.add_parser("scaling", help="compare Pilotfish autoscaling with the HPA on a traffic trace"))
+    _add_forecast_arguments(simulations.add_parser("forecast", help="measure forecast accuracy on a traffic trace"))
+
+
+def _add_scaling_arguments(parser: argparse.ArgumentParser) -> None:
     _add_trace(parser)
     parser.add_argument("--hpa", default="0.5,0.6,0.7", help="comma-separated CPU utilization targets for the HPA")
     parser.add_argument("--ours", default="0.7,0.75", help="comma-separated CPU utilization targets for Pilotfish")
@@ -30,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--capacity", type=float, default=50.0, help="requests per second that one replica can serve")
 
 
-def add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
+def _add_forecast_arguments(parser: argparse.ArgumentParser) -> None:
     _add_trace(parser)
     parser.add_argument("--minutes", default="3,5,10,15", help="comma-separated forecast horizons in minutes")
     parser.add_argument("--quantile", type=float, default=0.5, help="the quantile for --learned (default %(default)s)")

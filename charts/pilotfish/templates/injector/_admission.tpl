@@ -9,7 +9,7 @@
 ({{ range last . }}{{ $name }} in {{ . }} ? {{ . }}[{{ $name }}] : {{ end }}'').trim()
 {{- end }}
 
-{{- /* These two make up `asks_for_protection` in agent/injector/policy.py. Each is called with such a list of maps. */}}
+{{- /* These two make up `asks_for_protection` in agent/fleet/injector/policy.py. Each is called with such a list of maps. */}}
 {{- define "pilotfish.restrictsCallers" -}}
 !({{ include "pilotfish.annotationValue" (list "mtls" .) }} in ['', 'disabled', 'permissive']) || {{ include "pilotfish.annotationValue" (list "allow-callers" .) }} != ''
 {{- end }}

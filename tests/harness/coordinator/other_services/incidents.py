@@ -1,7 +1,7 @@
 """Services whose incidents the coordinator explains."""
 
-from agent.coordinator.anomaly.detector import WARM_UP
-from agent.coordinator.anomaly.incidents import LATE
+from agent.fleet.coordinator.anomaly.detector import WARM_UP
+from agent.fleet.coordinator.anomaly.incidents import LATE
 from tests.harness.coordinator.other_services.base import Events, traffic
 from tests.harness.wait import wait_until
 

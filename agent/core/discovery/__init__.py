@@ -1,1 +1,0 @@
-"""Settings and wire format of Kubernetes service discovery."""

@@ -1,1 +1,0 @@
-"""Hot key detection, per agent and across the fleet."""

@@ -1,0 +1,214 @@
+"""Decides a service's replica count and explains the decision.
+
+It takes the larger of current demand (`targets`) and the demand expected once a new replica is ready (`forecast`), then applies the
+policy's rate limits and bounds.
+"""
+
+from math import ceil, inf, sqrt
+from typing import Final
+
+from msgspec import Struct
+
+from agent.core.text import plural
+from agent.fleet.coordinator.scaling.core.forecast import Forecaster, Seasonal
+from agent.fleet.coordinator.scaling.core.latency_steps import LatencySteps
+from agent.fleet.coordinator.scaling.core.policy import LATENCIES, Policy, Target
+from agent.fleet.coordinator.scaling.core.pools import Mix, mix
+from agent.fleet.coordinator.scaling.core.stabilization import Stabilizer
+from agent.fleet.coordinator.scaling.core.targets import MetricRecommendation, Reading, round_up, tolerated, want
+
+REPORTED_S: Final = 30.0
+"""Delay before a load report affects a decision. It is added to the startup time in the forecast horizon."""
+CAPACITY_DECAY: Final = 0.02
+"""EWMA weight for the capacity per replica, which averages over about 50 decisions."""
+IDLE: Final = 0.01
+"""Below this fraction of its target, a metric is too idle to estimate capacity from."""
+SATURATED: Final = 1.3
+"""Above this multiple of the target, replicas are too saturated to estimate capacity from."""
+SPIKE_SIGMAS: Final = 4.0
+SPIKE_ARRIVALS: Final = 2
+"""Random arrivals rarely exceed their mean by this many standard deviations, plus this many arrivals."""
+
+
+class Observation(Struct, frozen=True):
+    """The inputs of a scaling decision.
+
+    - `replicas`: the current desired count.
+    - `readings`: one per reporting replica.
+    - `load`: total demand in the forecast's metric, or None if unreported.
+    - `stalled_s`: time since the service was last in use.
+    - `silent`: replicas that stopped reporting without leaving, and may still be serving.
+    - `each`: mean capacity of a reporting replica, which exceeds 1 with larger pools.
+    - `asked`: whether the service has any demand, regardless of the forecast's metric.
+    - `least`, `because`: an imposed minimum count and its reason.
+    - `counted_s`: the time over which arrivals were counted to get `load`, or 0 if it is not such a sample.
+    """
+
+    replicas: int
+    readings: tuple[Reading, ...]
+    load: float | None = None
+    stalled_s: float = 0.0
+    silent: int = 0
+    each: float = 1.0
+    asked: bool = False
+    least: int = 0
+    because: str = ""
+    counted_s: float = 0.0
+
+
+class Decision(Struct, frozen=True):
+    """A scaling decision.
+
+    `replicas` is the new desired count, `asked` the count before stabilization and bounds, and `predicted_load` the load provisioned for.
+    """
+
+    before: int
+    replicas: int
+    asked: int
+    wants: tuple[MetricRecommendation, ...]
+    load: float | None
+    predicted_load: float | None
+    reasons: tuple[str, ...]
+    mix: Mix | None = None
+
+
+def horizon(policy: Policy) -> int:
+    """Return the forecast horizon in minutes: startup and reporting time, plus one for the age of the last complete minute."""
+    return 1 + ceil((policy.start_up + REPORTED_S) / 60)
+
+
+class Engine:
+    """Makes one service's scaling decisions. `now` is monotonic seconds and `wall` is Unix time."""
+
+    def __init__(self, policy: Policy, forecaster: Forecaster | None = None) -> None:
+        self.policy = policy
+        self.forecaster = forecaster or Seasonal(horizon(policy), (policy.forecast.quantile,))
+        self.replica_capacity = 0.0
+        """The learned load per replica at its targets, or 0 if unknown."""
+        self._capacity_weight = CAPACITY_DECAY
+        """Of the next sample. It falls from 1, so that the first samples count equally."""
+        self.pace = Stabilizer()
+        self._latency_steps = {target.metric: LatencySteps() for target in policy.metrics if target.metric in LATENCIES}
+        self._minute = -1
+        self._loads: list[float] = []
+
+    def decide(self, now: float, wall: float, seen: Observation) -> Decision:
+        """Make a decision. Call at each interval, and report the actual change to `pace.changed`."""
+        policy, current = self.policy, seen.replicas
+        if seen.load is not None:
+            self._learn(wall, seen.load)
+        wants = tuple(self._want(now, target, seen) for target in policy.metrics)
+        reasons = [one.why for one in wants]
+        if current == 0 and policy.min_replicas:
+            return Decision(0, 0, 0, wants, seen.load, None, ("disabled: scaled to 0 replicas externally, below min_replicas",))
+        if not policy.min_replicas and (current == 0 or (seen.stalled_s >= policy.idle and not seen.least)):
+            return self._at_zero(seen, wants)
+        known = [one.replicas for one in wants if one.replicas is not None]
+        recommended = max(known, default=current)
+        if len(known) < len(wants) and recommended < current:
+            recommended = current
+            reasons.append("no scale-down while a metric is missing")
+        if seen.silent and recommended < current:
+            recommended = current
+            reasons.append(f"no scale-down with {plural(seen.silent, 'replica')} not reporting")
+        ahead = self._ahead(seen, wants, reasons) if policy.forecast.enabled else None
+        if ahead is not None:
+            recommended = max(recommended, ahead[0])
+        if recommended < seen.least:
+            recommended = seen.least
+            reasons.append(f"{seen.least} at least: {seen.because}")
+        steady = self.pace.steady(now, current, recommended, policy.behavior)
+        if steady != recommended:
+            reasons.append(f"{recommended} recommended, {steady} after the stabilization window")
+        # Rounding up exaggerates a small rise, so it is measured before rounding. A latency target or a rollout never waits.
+        demand = max(0.0, *(one.exact for one in wants), ahead[2] if ahead is not None else 0.0)
+        urgent = seen.least > current or any(not one.exact and (one.replicas or 0) > current for one in wants)
+        size = inf if urgent else (demand if recommended > current else steady) - current
+        if self.pace.holds_reversal(now, current, recommended, size, policy.behavior) and steady != current:
+            reasons.append(f"staying at {current}: a small change of direction must persist for reversal_window")
+            steady = current
+        if self.pace.holds_single_removal(now, current, recommended, policy.behavior.scale_down) and steady == current - 1:
+            reasons.append(f"staying at {current}: a surplus of one replica must persist before it is removed")
+            steady = current
+        limited = self.pace.limited(now, current, steady, policy.behavior)
+        if limited != steady:
+            reasons.append(f"limited to {limited} by the behavior policies")
+        return self._bounded(seen, limited, recommended, wants, ahead[1] if ahead is not None else None, reasons)
+
+    def _want(self, now: float, target: Target, seen: Observation) -> MetricRecommendation:
+        wanted = want(target, seen.replicas, seen.readings, self.policy.behavior, seen.each)
+        steps = self._latency_steps.get(target.metric)
+        if steps is None:
+            return wanted
+        ready = round_up(seen.each * sum(reading.ready for reading in seen.readings))
+        return steps.review(now, wanted, seen.replicas, ready, seen.load or 0.0)
+
+    def _bounded(
+        self,
+        seen: Observation,
+        desired: int,
+        recommended: int,
+        wants: tuple[MetricRecommendation, ...],
+        predicted_load: float | None,
+        reasons: list[str],
+    ) -> Decision:
+        policy = self.policy
+        replicas = max(min(desired, policy.max_replicas), policy.min_replicas, 1)
+        if replicas != desired:
+            reasons.append(f"limited to {replicas} by min_replicas and max_replicas")
+        chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
+        return Decision(seen.replicas, replicas, recommended, wants, seen.load, predicted_load, tuple(reasons), chosen)
+
+    def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
+        if not seen.load and not seen.asked and not seen.least:
+            none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
+            reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "no requests"
+            return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
+        recommended = max(round_up((seen.load or 0.0) / self.replica_capacity) if self.replica_capacity else 1, 1, seen.least)
+        counted = seen.load and self.policy.forecast.metric == "requests"
+        reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a waiting request or a wake-up call"
+        return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
+
+    def _learn(self, wall: float, load: float) -> None:
+        """Feed the forecaster each minute's mean load."""
+        minute = int(wall // 60)
+        if minute != self._minute and self._loads:
+            self.forecaster.learn(self._minute, sum(self._loads) / len(self._loads))
+            self._loads.clear()
+        self._minute = minute
+        self._loads.append(load)
+
+    def _learn_capacity(self, load_per_replica: float) -> None:
+        weight = self._capacity_weight if self.replica_capacity else 1.0
+        self.replica_capacity += (load_per_replica - self.replica_capacity) * weight
+        self._capacity_weight = max(weight / (1 + weight), CAPACITY_DECAY)
+
+    def _ahead(self, seen: Observation, wants: tuple[MetricRecommendation, ...], reasons: list[str]) -> tuple[int, float, float] | None:
+        """Replicas for the expected load, that load, and the replicas before rounding. Capacity per replica is learned while no metric
+        is saturated, so a spike counts at once, however little of it a saturated processor shows."""
+        needed = max((one.exact for one in wants), default=0.0)
+        if not seen.load or not needed:
+            return None
+        ready = seen.each * sum(reading.ready for reading in seen.readings)
+        if IDLE * ready <= needed <= SATURATED * ready:
+            self._learn_capacity(seen.load / needed)
+        if not self.replica_capacity:
+            return None
+        predicted = self.forecaster.ahead(self.policy.forecast.quantile)
+        load = max(predicted or 0.0, _without_noise(seen.load, needed * self.replica_capacity, seen.counted_s))
+        exact = min(load / self.replica_capacity, needed * self.policy.forecast.growth_max)
+        current = seen.replicas
+        replicas = current if current and tolerated(exact / current, self.policy.behavior) else round_up(exact)
+        forecast_text = "no forecast yet" if predicted is None else f"{predicted:.3g} in {horizon(self.policy)} minutes"
+        reasons.append(
+            f"{self.policy.forecast.metric}: {seen.load:.3g} now, {forecast_text}, {self.replica_capacity:.3g} per replica: {exact:.1f}"
+        )
+        return replicas, load, exact
+
+
+def _without_noise(load: float, expected: float, counted_s: float) -> float:
+    """Return the load, or else the one that the metrics imply if chance explains the excess. Few arrivals make a noisy rate."""
+    if not counted_s:
+        return load
+    noise = (SPIKE_SIGMAS * sqrt(expected * counted_s) + SPIKE_ARRIVALS) / counted_s
+    return min(load, expected) if load <= expected + noise else load

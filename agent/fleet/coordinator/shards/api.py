@@ -1,0 +1,244 @@
+"""API endpoints for shard sets: status, plan previews and manual overrides."""
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from aiohttp import web
+from msgspec import Struct
+
+from agent.core.placement.model import RebalancePlan
+from agent.core.placement.slots import SLOTS, slot_of
+from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
+from agent.fleet.coordinator.access_control import caller
+from agent.fleet.coordinator.api.body import check_etag, read_body
+from agent.fleet.coordinator.migrations import OVERRIDE_NAMES, SHARD_POLICY_NAMES
+from agent.fleet.coordinator.part import Context, Route
+from agent.fleet.coordinator.shards.assigner import ShardsPart
+from agent.fleet.coordinator.shards.controller import ShardController
+from agent.fleet.coordinator.shards.planner import ShardPlanner
+from agent.fleet.coordinator.shards.policy import PolicyUpdate
+from agent.fleet.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail_view, plan_view, row
+from agent.fleet.coordinator.workloads.pods import NAMESPACE
+from agent.proxy.routing.spelling import plain_spelling
+from agent.runtime.api.errors import ApiError, bad
+
+_SET: Final = {"set": "name of the shard set"}
+
+
+class MoveOrder(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to move slots [`start`, `end`), or the slot of `key`, to agent `to`."""
+
+    to: str
+    key: str = ""
+    start: int = -1
+    end: int = -1
+
+
+class AgentOrder(Struct, frozen=True, forbid_unknown_fields=True):
+    """An operator's override for an agent. None leaves a flag unchanged."""
+
+    drained: bool | None = None
+    removed: bool | None = None
+
+
+def _with_units(schema: Schema) -> Schema:
+    """Also allow text such as `10s` and `20%` for numbers, as `read_body` does."""
+    return schema | {"properties": {name: one if "enum" in one else {"anyOf": [one, TEXT]} for name, one in schema["properties"].items()}}
+
+
+SCHEMAS: Final = response_schemas(ShardSets, ShardSet, ShardPlan=PlanView) | {
+    "ShardPolicy": _with_units(request_schema(PolicyUpdate)),
+    "ShardMove": request_schema(MoveOrder),
+    "ShardOwner": request_schema(AgentOrder),
+}
+
+
+def shards_part(context: Context) -> ShardsPart:
+    """Build the part together with its endpoints."""
+    part = ShardsPart(context)
+    part.mount(ShardRoutes(part).routes(), SCHEMAS)
+    return part
+
+
+class ShardRoutes:
+    def __init__(self, part: ShardsPart) -> None:
+        self._part = part
+
+    def routes(self) -> Iterable[Route]:
+
+        key = {"key": "also return this key's slot and owner"}
+        errors = {400: "ApiError", 404: "ApiError"}
+        return (
+            Route("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
+            Route(
+                "GET",
+                "/v1/shards/{set}",
+                "viewer",
+                self.show,
+                operation("Get a shard set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET),
+            ),
+            Route(
+                "GET",
+                "/v1/shards/{set}/plan",
+                "viewer",
+                self.plan,
+                operation("Pending shard moves", {200: "ShardPlan", **errors}, path=_SET),
+            ),
+            Route(
+                "POST",
+                "/v1/shards/{set}/plan",
+                "operator",
+                self.apply,
+                operation("Apply the plan", {200: "ShardPlan", **errors}, path=_SET),
+            ),
+            Route(
+                "PUT",
+                "/v1/shards/{set}/policy",
+                "operator",
+                self.policy,
+                operation(
+                    "Set the placement policy", {200: "ShardPolicy", 400: "ApiError", 412: "ApiError"}, body="ShardPolicy", path=_SET
+                ),
+            ),
+            Route(
+                "POST",
+                "/v1/shards/{set}/move",
+                "operator",
+                self.move,
+                operation("Move slots to an agent", {200: "ShardPlan", **errors}, body="ShardMove", path=_SET),
+            ),
+            Route(
+                "POST",
+                "/v1/shards/{set}/forgive",
+                "operator",
+                self.forgive,
+                operation("Release slots that were quarantined for crashing their owners", {200: "ShardSet", 404: "ApiError"}, path=_SET),
+            ),
+            Route(
+                "PUT",
+                "/v1/shard-owners/{agent}",
+                "operator",
+                self.agent,
+                operation(
+                    "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (removed)",
+                    {200: "ShardOwner", 409: "ApiError", **errors},
+                    body="ShardOwner",
+                    path={"agent": "its id"},
+                ),
+            ),
+        )
+
+    # -- queries
+
+    async def sets(self, request: web.Request) -> web.Response:
+        controller = self._controller()
+        rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.planners.items())]
+        overrides = controller.overrides
+        return web.json_response(ShardSets(sets=rows, drained=sorted(overrides.drained), removed=sorted(overrides.removed)))
+
+    async def show(self, request: web.Request) -> web.Response:
+        controller, planner = self._find_set(request)
+        return self._details(controller, planner, request.query.get("key"))
+
+    async def plan(self, request: web.Request) -> web.Response:
+        controller, planner = self._find_set(request)
+        change = planner.next(
+            controller.owners(planner.name),
+            controller.overrides,
+            controller.loads(planner.name, refresh=True),
+            self._part.context.wall(),
+            controller.fleet.old_leases_expired(),
+            True,
+        )
+        return _plan(change.plan if change is not None else None)
+
+    # -- operator actions
+
+    async def apply(self, request: web.Request) -> web.Response:
+        async with self._part.decision_lock:
+            controller, planner = self._find_placed_set(request)
+            change = controller.decide(planner.name, self._part.context.wall(), spread=True)
+            if change is not None:
+                await self._part.commit_change(controller, change, caller(request).name)
+        return _plan(change.plan if change is not None else None)
+
+    async def policy(self, request: web.Request) -> web.Response:
+        update = await read_body(request, PolicyUpdate, SHARD_POLICY_NAMES)
+        for namespace in update.namespaces or ():
+            if not NAMESPACE.fullmatch(namespace):
+                raise bad("namespaces", namespace, "the name of a Kubernetes namespace")
+        async with self._part.decision_lock:
+            controller, name = self._controller(), request.match_info["set"]
+            planner = controller.planners.get(name)
+            check_etag(request, planner.policy_json() if planner is not None else None)
+            await self._part.set_policy(controller, name, update.policy(), caller(request).name, update.namespaces)
+        return web.json_response(controller.planners[name].policy_json())
+
+    async def move(self, request: web.Request) -> web.Response:
+        body = await read_body(request, MoveOrder)
+        start, end = (_slot(body.key), _slot(body.key) + 1) if body.key else (body.start, body.end)
+        if not 0 <= start < end <= SLOTS:
+            raise ApiError(400, "bad_request", f"found slots {start} to {end}, expected a key, or a start before an end up to {SLOTS}")
+        async with self._part.decision_lock:
+            controller, planner = self._find_placed_set(request)
+            try:
+                owners, loads = controller.owners(planner.name), controller.loads(planner.name, refresh=True)
+                change = planner.move(start, end, body.to, owners, controller.overrides, loads, controller.fleet.old_leases_expired())
+            except ValueError as error:
+                raise ApiError(400, "bad_request", str(error)) from None
+            if change is not None:
+                controller.begun(change)
+                await self._part.commit_change(controller, change, caller(request).name)
+        return _plan(change.plan if change is not None else None)
+
+    async def forgive(self, request: web.Request) -> web.Response:
+        async with self._part.decision_lock:
+            controller, planner = self._find_set(request)
+            await self._part.forgive(planner, caller(request).name)
+        return self._details(controller, planner, None)
+
+    async def agent(self, request: web.Request) -> web.Response:
+        body = await read_body(request, AgentOrder, OVERRIDE_NAMES)
+        agent = request.match_info["agent"]
+        async with self._part.decision_lock:
+            overrides = await self._part.set_override(self._controller(), agent, body.drained, body.removed, caller(request).name)
+        return web.json_response({"drained": agent in overrides.drained, "removed": agent in overrides.removed})
+
+    # -- helpers
+
+    def _controller(self) -> ShardController:
+        """Return the current term's controller. Call again after any `await`. Raises TermOver."""
+        term, controller = self._part.fence(), self._part.controller
+        assert controller is not None, f"there in term {term.number}"
+        return controller
+
+    def _find_set(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
+        controller = self._controller()
+        name = request.match_info["set"]
+        if name not in controller.planners:
+            known = ", ".join(sorted(controller.planners)) or "none"
+            raise ApiError(404, "not_found", f"found no shard set {name!r}; there are: {known}")
+        return controller, controller.planners[name]
+
+    def _find_placed_set(self, request: web.Request) -> tuple[ShardController, ShardPlanner]:
+        controller, planner = self._find_set(request)
+        if host := controller.host_of(planner.name):
+            raise ApiError(400, "bad_request", f"{planner.name} has no map of its own: during a rollout, it is a part of {host}")
+        return controller, planner
+
+    def _details(self, controller: ShardController, planner: ShardPlanner, key: str | None) -> web.Response:
+        document = detail_view(controller, planner, self._part.context.wall(), self._part.plans.get(planner.name, []))
+        if key is not None:
+            slot = _slot(key)
+            owners: list[str] = next((one["owners"] for one in document["slices"] if one["start"] <= slot < one["end"]), [])
+            document["key"] = {"slot": slot, "owners": owners}
+        return web.json_response(msgspec.to_builtins(document))
+
+
+def _slot(key: str) -> int:
+    return slot_of(plain_spelling(key.encode()))
+
+
+def _plan(plan: RebalancePlan | None) -> web.Response:
+    return web.json_response(msgspec.to_builtins(plan_view(plan)))

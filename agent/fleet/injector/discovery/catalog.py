@@ -1,0 +1,280 @@
+"""Indexes the cluster's objects and resolves destinations against them. Does no I/O."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from agent.fleet.discovery.messages import POD, Backend, Declaration, DeclaredShards, Membership, Resolution, ServiceInfo
+from agent.fleet.injector.constants import INGRESS_PORT, OWN_PORTS, PREFIX
+from agent.fleet.injector.discovery.annotations import CANARY, is_discoverable, traffic_policy
+from agent.fleet.injector.discovery.declarations import Declared, declared_by
+from agent.fleet.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
+from agent.fleet.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Port, Service
+from agent.fleet.kubernetes.reflector import Key, Resource
+from agent.fleet.ports import in_ranges
+
+_OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
+"""Values of `appProtocol` that skip protocol detection."""
+_PLAINTEXT_PORTS: Final = OWN_PORTS - {INGRESS_PORT}
+
+Term = Key | str
+"""What objects are indexed by: a Service's key, an IP address, or an external ``HOST:PORT``, with an empty host for a node port.
+``pod NAMESPACE/NAME`` finds the slices that list a pod, and ``canary NAMESPACE/NAME`` the Services that name this one as their canary.
+``sharded NAMESPACE`` finds those that declare shards, or may have."""
+
+
+class Index[R: Resource]:
+    """Objects by term. Lookups are recorded in `reads`, and the terms of changed objects go to `on_change`."""
+
+    def __init__(self, terms: Callable[[R], Iterable[Term]], reads: set[Term], on_change: Callable[[Term], None]) -> None:
+        self._terms = terms
+        self._reads = reads
+        self._on_change = on_change
+        self._items: dict[Term, dict[Key, R]] = {}
+
+    def update(self, old: R | None, new: R | None) -> None:
+        if old is not None:
+            for term in set(self._terms(old)):
+                del self._items[term][old.key]
+                if not self._items[term]:
+                    del self._items[term]
+                self._on_change(term)
+        if new is not None:
+            for term in self._terms(new):
+                self._items.setdefault(term, {})[new.key] = new
+                self._on_change(term)
+
+    def all(self, term: Term) -> list[R]:
+        """Oldest first."""
+        self._reads.add(term)
+        return sorted(self._items.get(term, {}).values(), key=lambda item: (item.metadata.creation_timestamp or "", item.key))
+
+    def newest(self, term: Term) -> R | None:
+        return next(reversed(self.all(term)), None)
+
+
+class Catalog:
+    def __init__(self, cluster_domain: str, on_change: Callable[[Term], None]) -> None:
+        self._domain = cluster_domain
+        self._reads: set[Term] = set()
+        self.services = Index[Service](_service_terms, self._reads, on_change)
+        self.declared = Index[Declared](_declared_terms, self._reads, on_change)
+        self.nodes = Index[Node](lambda node: [one.address for one in node.status.addresses], self._reads, on_change)
+        self.slices = Index(_slice_terms, self._reads, on_change)
+        self.pods = Index(_live_addresses, self._reads, on_change)
+        self.routes = Index(_parents, self._reads, on_change)
+        self.grpc_routes = Index(_parents, self._reads, on_change)
+
+    def update_service(self, old: Service | None, new: Service | None, has_history: bool = True) -> None:
+        """`has_history` is false for the Services that exist when this process starts."""
+        self.services.update(old, new)
+        before = self.declared.newest(old.key) if old is not None else None
+        self.declared.update(before, declared_by(new, before, has_history) if new is not None else None)
+
+    def problems(self, service: Service) -> list[str]:
+        """The mistakes in the annotations for shards, scaling and the canary."""
+        declared = self.declared.newest(service.key)
+        if declared is None:
+            return []
+        if declared.declaration.canary and self._declaration(declared).canary is None:
+            return [*declared.problems, f"annotation {CANARY}: found no Service {declared.canary}; nothing changes until it exists"]
+        return declared.problems
+
+    def resolve(self, namespace: str, host: str, port: int) -> tuple[Resolution, set[Term]]:
+        """What a destination means to a caller in `namespace`, and the terms whose change could alter that."""
+        self._reads.clear()
+        return self._resolve(namespace, host, port), set(self._reads)
+
+    def sharded_memberships(self, namespace: str, labels: Mapping[str, str]) -> tuple[Membership, ...]:
+        """For a pod that does not exist yet: the sharded Services, and their canaries, that will select it."""
+        keys = {key for one in self.declared.all(f"sharded {namespace}") for key in (one.key, (namespace, one.canary))}
+        services = filter(None, map(self.services.newest, keys))
+        return self._memberships_in({one.key for one in services if one.spec.selector and one.spec.selector.items() <= labels.items()})
+
+    def translate(self, route: HttpRoute, port: int = 80) -> Translation:
+        return Translation(route, lambda backend: self._find_port(backend) is not None, port)
+
+    def _resolve(self, namespace: str, host: str, number: int) -> Resolution:
+        if host.startswith(POD):
+            return Resolution(host, number, memberships=self._memberships(namespace, host.removeprefix(POD)))
+        service = self.services.newest(host) or self._by_name(namespace, host)
+        port = service.port(number) if service is not None else None
+        if service is None or port is None:
+            return Resolution(host, number, identity=self._identity(host, number) or self._external_identity(host, number))
+        info = self._describe(service, port)
+        assert info.cluster_ip is not None
+        if not is_discoverable(service.metadata.annotations):
+            return Resolution(host, number, identity=info.cluster_ip.identity)
+        translations = self._attached_routes(service, port, namespace) or self._attached_routes(service, port, service.metadata.namespace)
+        backends = sorted({backend for translation in translations for backend in translation.backends})
+        services = {str(backend): self._describe(*found) for backend in backends if (found := self._find_port(backend))}
+        if any(translation.unresolved for translation in translations):
+            services[INVALID_BACKEND] = ServiceInfo({}, [])
+        info.config["routes"] = merge_routes(translations)
+        name = str(ServicePort(*service.key, number))
+        return Resolution(host, number, name, info.cluster_ip.identity, {**services, name: info})
+
+    def _memberships(self, namespace: str, pod: str) -> tuple[Membership, ...]:
+        """A pod's Services list it from the moment that it has an address, so before it is ready."""
+        return self._memberships_in({owning_service(item) for item in self.slices.all(f"pod {namespace}/{pod}")})
+
+    def _memberships_in(self, keys: set[Key]) -> tuple[Membership, ...]:
+        return tuple(
+            Membership(
+                service=service.qualified_name,
+                shards=self._shards(service),
+                are_shards_unknown=any(one.are_shards_unknown for one in (declared, *self._stable_versions(service))),
+                declaration=self._declaration(declared),
+            )
+            for key in sorted(keys)
+            if (service := self.services.newest(key)) is not None and (declared := self.declared.newest(key)) is not None
+        )
+
+    def _stable_versions(self, service: Service) -> list[Declared]:
+        return self.declared.all(f"canary {service.metadata.namespace}/{service.metadata.name}")
+
+    def _shards(self, service: Service) -> DeclaredShards | None:
+        """A canary has those of the Service that names it."""
+        for stable in self._stable_versions(service):
+            if stable.shards is not None:
+                return replace(stable.shards, canary=service.qualified_name, port=_matching_port(service, stable.shards.port))
+        declared = self.declared.newest(service.key)
+        return declared.shards if declared is not None else None
+
+    def _declaration(self, declared: Declared) -> Declaration:
+        """Give the canary the name that callers know it by."""
+        declaration = declared.declaration
+        if not declaration.canary:
+            return declaration
+        canary = self.services.newest((declared.metadata.namespace, declaration.canary))
+        return replace(declaration, canary=f"{canary.qualified_name}:{_matching_port(canary, declaration.port)}" if canary else None)
+
+    def _external_identity(self, host: str, number: int) -> str:
+        """The identity behind a load balancer's address, an external IP or a node port."""
+        service, port = self.services.newest(f"{host}:{number}"), None
+        if service is not None:
+            port = service.port(number)
+        elif self.nodes.newest(host) is not None and (service := self.services.newest(f":{number}")):
+            port = next((one for one in service.spec.ports if one.node_port == number and one.protocol == "TCP"), None)
+        return self._service_identity(service, port) if service is not None and port is not None else ""
+
+    def _service_identity(self, service: Service, port: Port) -> str:
+        """Without a serving endpoint, the unready ones count: kube-proxy may see one become ready before we do."""
+        endpoints = self._endpoints(service, port) or self._endpoints(service, port, unready=True)
+        return _common_identity({endpoint.identity for endpoint in endpoints})
+
+    def _by_name(self, namespace: str, host: str) -> Service | None:
+        """Follows the DNS search path of a pod."""
+        name, *rest = host.split(".", 2)
+        if rest[1:] and rest[1] not in ("svc", f"svc.{self._domain}", f"svc.{self._domain}."):
+            return None
+        return self.services.newest((rest[0] if rest else namespace, name))
+
+    def _find_port(self, backend: ServicePort) -> tuple[Service, Port] | None:
+        service = self.services.newest((backend.namespace, backend.name))
+        return (service, port) if service is not None and (port := service.port(backend.port)) else None
+
+    def _attached_routes(self, service: Service, port: Port, namespace: str) -> list[Translation]:
+        """GRPCRoutes take precedence over HTTPRoutes on the same port."""
+        for index in (self.grpc_routes, self.routes):
+            translations = [
+                self.translate(route, port.port)
+                for route in index.all(service.key)
+                if route.metadata.namespace == namespace
+                and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
+            ]
+            if usable := [translation for translation in translations if translation.routes]:
+                return usable
+        return []
+
+    def _describe(self, service: Service, port: Port) -> ServiceInfo:
+        config, _ = traffic_policy(service.metadata.annotations)
+        if port.app_protocol in _OPAQUE_PROTOCOLS:
+            config["protocol"] = "tcp"
+        endpoints = self._endpoints(service, port)
+        cluster_ip = Backend(service.addresses[0], port.port, identity=self._service_identity(service, port))
+        kube_proxy_decides = service.spec.session_affinity != "None" or service.spec.internal_traffic_policy != "Cluster"
+        if kube_proxy_decides or not is_discoverable(service.metadata.annotations):
+            endpoints = []
+        # Another port may lead to another of the application's. If it does not, the pod that gets a request forwards it.
+        is_sharded = (port.targets_agent or len(service.spec.ports) == 1) and config.get("protocol") != "tcp"
+        return ServiceInfo(config, endpoints, cluster_ip, self._shards(service) if is_sharded else None)
+
+    def _endpoints(self, service: Service, port: Port, unready: bool = False) -> list[Backend]:
+        """Like kube-proxy: the ready endpoints, or else those that still serve while terminating."""
+        family = "IPv6" if ":" in service.addresses[0] else "IPv4"
+        ready: dict[tuple[str, int], str] = {}
+        terminating: dict[tuple[str, int], str] = {}
+        for item in self.slices.all(service.key):
+            target = next((one.port for one in item.ports or () if one.name == port.name and one.protocol == "TCP"), 0)
+            if not target or item.address_type != family:
+                continue
+            for endpoint in item.endpoints or ():
+                if unready or endpoint.conditions.ready is not False:
+                    ready[endpoint.addresses[0], target] = endpoint.zone
+                elif endpoint.conditions.terminating and endpoint.conditions.serving is not False:
+                    terminating[endpoint.addresses[0], target] = endpoint.zone
+        return [Backend(*address, zone, self._identity(*address)) for address, zone in sorted((ready or terminating).items())]
+
+    def _identity(self, address: str, port: int) -> str:
+        pod = self.pods.newest(address)
+        if pod is None or port in _PLAINTEXT_PORTS or _is_excluded(pod, port):
+            return ""
+        return f"/ns/{pod.metadata.namespace}/sa/{pod.spec.service_account_name}"
+
+
+def _service_terms(service: Service) -> list[Term]:
+    ports = [port for port in service.spec.ports if port.protocol == "TCP" and service.addresses]
+    external = [f"{address}:{port.port}" for address in service.external_addresses for port in ports]
+    return [service.key, *service.addresses, *external, *(f":{port.node_port}" for port in ports if port.node_port)]
+
+
+def _parents(route: HttpRoute) -> list[Term]:
+    return [key for key, _ in route.service_parents()]
+
+
+def _declared_terms(declared: Declared) -> list[Term]:
+    namespace = declared.metadata.namespace
+    terms: list[Term] = [declared.key]
+    if declared.canary:
+        terms.append(f"canary {namespace}/{declared.canary}")
+    if declared.shards is not None or declared.are_shards_unknown:
+        terms.append(f"sharded {namespace}")
+    return terms
+
+
+def _matching_port(canary: Service, number: int) -> int:
+    return number if canary.port(number) is not None else canary.main_port
+
+
+def owning_service(item: EndpointSlice) -> Key:
+    return item.metadata.namespace, item.metadata.labels.get("kubernetes.io/service-name", "")
+
+
+def _slice_terms(item: EndpointSlice) -> list[Term]:
+    pods = (endpoint.target_ref.name for endpoint in item.endpoints or () if endpoint.target_ref.name)
+    return [owning_service(item), *(f"pod {item.metadata.namespace}/{name}" for name in pods)]
+
+
+def _live_addresses(pod: Pod) -> list[Term]:
+    """A finished pod still lists its address, which may belong to another pod by now."""
+    return [] if pod.status.phase in ("Succeeded", "Failed") else [address.ip for address in pod.status.addresses]
+
+
+def _is_excluded(pod: Pod, port: int) -> bool:
+    entries = pod.metadata.annotations.get(PREFIX + "exclude-inbound-ports", "").split(",")
+    try:
+        return in_ranges(port, filter(str.strip, entries))
+    except ValueError:  # edited after admission
+        return False
+
+
+def _common_identity(identities: set[str]) -> str:
+    """An identity that every backend of a ClusterIP satisfies."""
+    if not identities or "" in identities:
+        return ""
+    if len(identities) == 1:
+        return min(identities)
+    namespaces = {identity.partition("/sa/")[0] for identity in identities}
+    return f"{min(namespaces)}/*" if len(namespaces) == 1 else "/ns/*"

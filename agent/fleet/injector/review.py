@@ -1,0 +1,87 @@
+"""Handles AdmissionReview requests (admission.k8s.io/v1)."""
+
+import base64
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from agent.fleet.injector.annotations import BadPod, Unprotected
+from agent.fleet.injector.config import InjectorConfig
+from agent.fleet.injector.constants import PREFIX
+from agent.fleet.injector.findings import namespace_findings
+from agent.fleet.injector.patch import patch
+from agent.fleet.injector.pod import Injected
+from agent.fleet.injector.policy import Namespace
+
+API_VERSION: Final = "admission.k8s.io/v1"
+WARNING_LENGTH_MAX: Final = 256
+"""The API server truncates longer warnings."""
+
+
+class BadReview(Exception):
+    """The request is not a valid AdmissionReview."""
+
+
+def answer(review: Any, inject: Callable[[Any, str], Injected], refuses: bool) -> tuple[dict[str, Any], str]:
+    """Return the response review and the outcome.
+
+    The outcome is injected or left (unchanged). An invalid pod is refused if `refuses` is true, and otherwise admitted without an agent.
+    `inject` receives a pod and its namespace. Raises BadReview.
+    """
+    request = _request(review)
+    response: dict[str, Any] = {"uid": request["uid"], "allowed": True}
+    outcome = "left"
+    kind = request.get("kind")
+    if request.get("operation") == "CREATE" and isinstance(kind, dict) and (kind.get("group") or "", kind.get("kind")) == ("", "Pod"):
+        try:
+            result = inject(request.get("object"), str(request.get("namespace") or ""))
+        except BadPod as error:
+            outcome = _handle_bad_pod(response, f"pilotfish: {error}", refuses or isinstance(error, Unprotected))
+        else:
+            operations = patch(request["object"], result.pod)
+            if operations:
+                response |= {"patchType": "JSONPatch", "patch": base64.b64encode(json.dumps(operations).encode()).decode()}
+                outcome = "injected"
+            if result.warnings:
+                response["warnings"] = [text[:WARNING_LENGTH_MAX] for text in result.warnings]
+    return {"apiVersion": API_VERSION, "kind": "AdmissionReview", "response": response}, outcome
+
+
+def answer_namespace(review: Any, config: InjectorConfig) -> dict[str, Any]:
+    """Refuse a change of a Namespace's annotations that would make the injector refuse its pods. Raises BadReview."""
+    request = _request(review)
+    try:
+        new, old = (msgspec.convert((request.get(key) or {}).get("metadata", {}), Namespace) for key in ("object", "oldObject"))
+    except AttributeError, msgspec.ValidationError:
+        raise BadReview("found no Namespace in the request") from None
+    response: dict[str, Any] = {"uid": request["uid"], "allowed": True}
+    for finding in namespace_findings(new, config):
+        message = f"pilotfish: {finding.message}"
+        if finding.reason == "InvalidAnnotation" and _ours(new) != _ours(old):
+            _handle_bad_pod(response, message, refuses=True)
+        else:
+            response.setdefault("warnings", []).append(message[:WARNING_LENGTH_MAX])
+    return {"apiVersion": API_VERSION, "kind": "AdmissionReview", "response": response}
+
+
+def _ours(namespace: Namespace) -> dict[str, str]:
+    return {name: text for name, text in namespace.annotations.items() if name.startswith(PREFIX)}
+
+
+def _request(review: Any) -> dict[str, Any]:
+    request = review.get("request") if isinstance(review, dict) else None
+    if not isinstance(request, dict) or not isinstance(request.get("uid"), str):
+        raise BadReview("found no request with a uid, expected an AdmissionReview")
+    if review.get("apiVersion") != API_VERSION:
+        raise BadReview(f"found apiVersion {review.get('apiVersion')!r:.60}, expected {API_VERSION}")
+    return request
+
+
+def _handle_bad_pod(response: dict[str, Any], problem: str, refuses: bool) -> str:
+    if refuses:
+        response |= {"allowed": False, "status": {"code": 422, "reason": "Invalid", "message": problem}}
+        return "refused"
+    response["warnings"] = [f"{problem}; it gets no agent"[:WARNING_LENGTH_MAX]]
+    return "admitted"

@@ -1,0 +1,1 @@
+"""The Kubernetes API client, and Kubernetes' quantities and probes."""

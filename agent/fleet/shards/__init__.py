@@ -1,0 +1,1 @@
+"""An agent's side of sharding: it follows the coordinator's shard maps, and hands its shards over."""

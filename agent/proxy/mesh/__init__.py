@@ -1,0 +1,1 @@
+"""Connects the proxy to the cluster's gossip: endpoints, load, endpoint health and purges."""

@@ -1,0 +1,161 @@
+"""Finds the character behind a model's name: one from the configuration, or else the user's own, or else a shared one."""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from cachetools import FIFOCache
+from msgspec import MsgspecError, Raw, Struct
+
+from agent.roleplay.chat.characters.model import PRIVATE, SHARED, StoredCard, check_character_name, persona_of, read_character
+from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.personas.stories import Reach
+from agent.roleplay.chat.turns.begin import PATIENCE_SHARE
+from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.runtime.api.errors import ApiError
+from pilotfish.cards import Card, read_card
+
+REMEMBERED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Of the characters that are kept for a storage outage."""
+ENTRY_BYTES: Final = 500
+LISTED_MAX: Final = 100
+"""Of the shared characters, and of a user's own."""
+PAGES_MAX: Final = 10
+SHARED_NAMES_S: Final = 2.0
+"""How long the list of shared characters is reused."""
+
+
+class Character(NamedTuple):
+    persona: str
+    """Holds its chats and memories."""
+    model: str
+    prompt: str
+    card: Card
+    makes_room: bool
+    remembers: Reach
+
+    def system_prompt(self, user_name: str) -> str:
+        return self.card.fill(f"{self.prompt}\n\n{self.card.prompt}".strip(), user_name)
+
+    @property
+    def size(self) -> int:
+        return ENTRY_BYTES + len(self.prompt) + len(self.card.prompt) + sum(len(entry["content"]) for entry in self.card.lore)
+
+
+def _character(config: CompletionsConfig, persona: str, settings: Any, card: Card | None) -> Character:
+    """`settings` is a `CompletionsPersona` or a `StoredCharacter`."""
+    prompt = settings.prompt or ("" if card is None else "You are {{char}}. Stay in character.")
+    model = settings.model or config.model or persona
+    return Character(persona, model, prompt, card or Card(persona, "", [], []), settings.make_room, settings.remember)
+
+
+def _card_of(stored: StoredCard | None) -> Card | None:
+    if stored is None:
+        return None
+    return Card(stored.name, stored.prompt, [], stored.lore)
+
+
+def load_character(config: CompletionsConfig, persona: str) -> Character:
+    """One from the configuration. Raises OSError or CardError."""
+    settings = config.personas[persona]
+    card = read_card(Path(settings.card).read_bytes()) if settings.card else None
+    return _character(config, persona, settings, card)
+
+
+class _Listed(Struct):
+    id: str
+    value: Raw
+
+
+class _Page(Struct):
+    documents: list[_Listed]
+    cursor: str
+    more: bool
+
+
+class Catalog:
+    def __init__(self, config: CompletionsConfig, configured: dict[str, Character], routes: RouteCaller, timeout_s: float) -> None:
+        self.configured = configured
+        self._config = config
+        self._routes = routes
+        self._timeout_s = timeout_s * PATIENCE_SHARE
+        self._remembered: FIFOCache[tuple[str, str], Character] = FIFOCache(REMEMBERED_BYTES_MAX, lambda character: character.size)
+        """By persona and user."""
+        self._shared_names: list[str] = []
+        self._shared_names_until = 0.0
+
+    async def find(self, persona: str, user: str) -> Character | None:
+        """While storage fails, a character that this user has used lately is served from memory. Raises ApiError for any other."""
+        if persona in self.configured:
+            return self.configured[persona]
+        try:
+            check_character_name(persona)
+        except ApiError:
+            return None
+        try:
+            character = await self._read(persona, user)
+        except ApiError:
+            if (persona, user) in self._remembered:
+                return self._remembered[persona, user]
+            raise
+        self._remember(persona, user, character)
+        return character
+
+    async def _read(self, persona: str, user: str) -> Character | None:
+        calls = PersonaCalls(self._routes, persona, b"", self._timeout_s)
+        owners = [user, ""] if user else [""]
+        try:
+            found = await asyncio.gather(*(read_character(calls, owner) for owner in owners))
+        except MsgspecError:  # written through the document API in another shape
+            return None
+        for owner, stored in zip(owners, found, strict=True):
+            if stored is not None:
+                character = _character(self._config, persona, stored, _card_of(stored.card))
+                return character._replace(persona=persona_of(persona, owner))
+        return None
+
+    def _remember(self, persona: str, user: str, character: Character | None) -> None:
+        self._remembered.pop((persona, user), None)
+        if character is not None and character.size <= REMEMBERED_BYTES_MAX:
+            self._remembered[persona, user] = character
+
+    async def names(self, user: str, granted: list[str]) -> list[str]:
+        """The configured characters, the user's own, those of `granted` that exist, and the first shared ones.
+
+        The cost does not depend on the number of characters. While storage fails, the list has only those that are known without it.
+        """
+        unknown = [name for name in granted if name not in self.configured][:LISTED_MAX]
+        lookups = (self._own_names(user), *(self._if_existing(name, user) for name in unknown), self._first_shared_names())
+        found = await asyncio.gather(*lookups, return_exceptions=True)
+        names = list(self.configured)
+        for some in found:
+            if isinstance(some, list):
+                names += some
+            elif not isinstance(some, ApiError):
+                raise some
+        return list(dict.fromkeys(names))
+
+    async def _if_existing(self, persona: str, user: str) -> list[str]:
+        return [persona] if await self.find(persona, user) else []
+
+    async def _own_names(self, user: str) -> list[str]:
+        return [name.removeprefix(f"{user}/") for name in await self._list(PRIVATE, prefix=f"{user}/")] if user else []
+
+    async def _first_shared_names(self) -> list[str]:
+        if time.monotonic() >= self._shared_names_until:
+            self._shared_names = await self._list(SHARED)
+            self._shared_names_until = time.monotonic() + SHARED_NAMES_S
+        return self._shared_names
+
+    async def _list(self, collection: str, **parameters: str) -> list[str]:
+        """A page also has the deleted documents."""
+        calls = PersonaCalls(self._routes, collection, b"", self._timeout_s)
+        names: list[str] = []
+        for _ in range(PAGES_MAX):
+            page = await calls.query(_Page, "documents.get", limit=str(LISTED_MAX), **parameters)
+            names += [one.id for one in page.documents if bytes(one.value) != b"null"]
+            if not page.more or len(names) >= LISTED_MAX:
+                break
+            parameters["after"] = page.cursor
+        return sorted(names[:LISTED_MAX])

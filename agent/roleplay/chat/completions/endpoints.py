@@ -1,0 +1,122 @@
+"""Declares the OpenAI-compatible routes. Their handlers name methods of `api.CompletionsApi`."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+from msgspec.json import Decoder
+
+from agent.core.access import RequiredGrant
+from agent.core.schema import ANYTHING
+from agent.roleplay.chat.turns import api_keys
+from agent.runtime.api.call import Call
+from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter, needs
+from agent.runtime.api.errors import ApiError
+from agent.runtime.api.user_request import UserRequest
+
+BODY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""A request repeats the whole chat, with its images. `byte_budget` bounds all requests together."""
+MISTYPED_BASES: Final = ("", "/", "/v1/", "/v1/v1", "/v1/chat/completions")
+"""Clients differ in what they append to the URL that a user enters, and some show only "Not Found" of an error."""
+
+
+def openai_error(error: ApiError) -> dict[str, object]:
+    """`detail` is for programs that read the application API's format."""
+    kinds = {401: "authentication_error", 403: "permission_error", 429: "rate_limit_error"}
+    kind = "server_error" if error.status >= 500 else kinds.get(error.status, "invalid_request_error")
+    return {"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}, "detail": error.detail}
+
+
+def _other_api(path: str, name: str) -> Endpoint[str]:
+    return Endpoint(
+        "POST",
+        path,
+        "refuse_other_api",
+        summary=f"Tell a client of OpenAI's {name} API to choose Chat Completions",
+        body=Named("OtherApiRequest", {"type": "object"}),
+        access=needs(),
+        browser=UserRequest.pass_token,
+        accepts_api_keys=True,
+        body_bytes_max=BODY_BYTES_MAX,
+        format_error=openai_error,
+        other_bases=MISTYPED_BASES,
+    )
+
+
+class _Addressed(Struct):
+    model: str
+
+
+def _write_persona(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents")
+    persona = call.read_body(Decoder(_Addressed)).model.partition("/")[0]
+    yield RequiredGrant("documents", "write", f"personas/{persona}/".encode())
+
+
+def _write_revocation(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents", "write", f"{api_keys.COLLECTION}/".encode() + call.plan.name)
+
+
+API: Final = Api(
+    endpoints=(
+        Endpoint(
+            "POST",
+            "chat/completions",
+            "complete",
+            summary="Chat with a persona, in OpenAI's format",
+            headers=(
+                Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
+                Parameter("Pilotfish-Chat", "Names the conversation, which is otherwise recognized by its messages"),
+                Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
+                Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
+                Parameter("Pilotfish-Recall", "`false` adds nothing to the prompt, as for a reply that other people will read"),
+                Parameter("Pilotfish-Time-Zone", "The user's IANA time zone, instead of `chat.time_zone`"),
+            ),
+            body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),
+            response=Media(("application/json", "text/event-stream"), ANYTHING),
+            access=_write_persona,
+            browser=UserRequest.pass_token,  # the handler checks the grant, since it also accepts tokens on the application API
+            accepts_api_keys=True,
+            body_bytes_max=BODY_BYTES_MAX,
+            format_error=openai_error,
+            other_bases=MISTYPED_BASES,
+        ),
+        _other_api("responses", "Responses"),
+        _other_api("completions", "text completions"),
+        Endpoint(
+            "GET",
+            "models",
+            "list_models",
+            summary="List the personas that are served as models",
+            response=Named("ModelList", {"type": "object", "required": ["object", "data"]}),
+            access=needs(RequiredGrant("documents")),
+            browser=UserRequest.pass_token,
+            accepts_api_keys=True,
+            format_error=openai_error,
+            other_bases=MISTYPED_BASES,
+        ),
+        Endpoint(
+            "GET",
+            "models/{name}",
+            "get_model",
+            summary="Describe one of those personas",
+            response=Named("Model", {"type": "object", "required": ["id", "object"]}),
+            access=needs(RequiredGrant("documents")),
+            browser=UserRequest.pass_token,
+            accepts_api_keys=True,
+            format_error=openai_error,
+        ),
+        Endpoint(
+            "DELETE",
+            "api-keys/{name}",
+            "revoke_api_keys",
+            summary="Revoke the API keys that have been issued to this user so far",
+            response=Named("RevokedApiKeys", {"type": "object", "required": ["revoked_at"]}),
+            access=_write_revocation,
+            is_audited=True,
+        ),
+    ),
+    error=Named("CompletionError", {"type": "object", "required": ["error"]}),
+    errors=(400, 401, 403, 404, 413, 429, 502, 503),
+    path_parameters={"name": "The model, or the user whose keys are revoked"},
+)

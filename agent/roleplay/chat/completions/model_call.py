@@ -1,0 +1,161 @@
+"""Calls the model for a turn. A request that works without this agent must work through it.
+
+If the model refuses something that the agent has added, the call is repeated without it, and later calls leave it out. Only a refusal is
+repeated, which has produced no tokens.
+"""
+
+import re
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from msgspec.json import encode
+
+from agent.roleplay.chat.completions import context_limits, prompt, relay
+from agent.roleplay.chat.completions.context_limits import ContextLimits
+from agent.roleplay.chat.completions.turn import Turn
+from agent.roleplay.chat.model_server import ModelServer
+from agent.runtime.api.call import Call
+
+USER_FIELDS: Final = ("user", "safety_identifier")
+CUT_SHORT_SHARE: Final = 0.9
+"""A reply that ends for its length before this share of `max_tokens` has run out of context."""
+STEP_SHARE: Final = 0.35
+"""Making room may drop this much more of the context than it must."""
+_INVALID: Final = (400, 413, 422)
+_ERROR_FIRST: Final = re.compile(rb'\s*(?:event: ?error\s|error:|(?:data:)?\s*\{\s*"error"\s*:\s*["{])')
+_USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
+_UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not (?:permitted|allowed|supported)", re.IGNORECASE)
+
+
+class ModelProxy(NamedTuple):
+    """The way to the model through this agent's egress listener."""
+
+    server: ModelServer
+    annotate: Callable[[str, Turn], None]
+    """Adds a turn to the explanation of the finished request with this ID."""
+
+
+def _own_bytes(turn: Turn) -> int:
+    """The size of the prompt without the block."""
+    shown = (turn.request.messages[place] for place in prompt.shown_places(turn.request, turn.dropped))
+    return sum(map(prompt.text_bytes, shown)) + len(turn.system_prompt.encode())
+
+
+def _block_bytes(turn: Turn) -> int:
+    return len(turn.block().encode())
+
+
+def _room_within(turn: Turn, limit_bytes: int, wanted_bytes: int) -> int:
+    """The size that the block may have. A persona that makes room drops old turns for it."""
+    if turn.character.makes_room:
+        turn.dropped = 0
+        turn.dropped = prompt.droppable(turn.request, _own_bytes(turn) + wanted_bytes - limit_bytes, int(STEP_SHARE * limit_bytes))
+    return max(min(wanted_bytes, limit_bytes - _own_bytes(turn)), 0)
+
+
+class ModelCaller:
+    def __init__(self, proxy: ModelProxy, stall_s: float) -> None:
+        self._proxy = proxy
+        self._stall_s = stall_s
+        self._limits = ContextLimits()
+        self._refusing_user: set[str] = set()
+        """The models that refuse the field `user`, as Mistral's do. Clients send it for this agent."""
+
+    def fit(self, turn: Turn) -> None:
+        """Applies the limit that the user's earlier calls have met. Call it before the turn begins."""
+        limit_bytes = self._limits.get(turn.caller.user, turn.character.model, time.monotonic())
+        if limit_bytes is not None:
+            turn.budget_bytes = _room_within(turn, limit_bytes, turn.budget_bytes)
+
+    async def call(self, call: Call, turn: Turn, request_id: str) -> None:
+        """Relays the response. Raises ResponseError or TimeoutError."""
+        attempt = _Attempt(turn, refuses_user=turn.character.model in self._refusing_user)
+        # The client's headers stay here: they hold its key, and could select another user's rate limit.
+        headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
+        parser = turn.recorder.output.parser
+        while True:
+            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, parser) as response:
+                status = response.head.status
+                is_stream = status == 200 and await relay.has_events(response)
+                body = await (relay.read_start(response, turn) if is_stream else response.read())
+                if not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
+                    continue
+                if status == 200:
+                    self._remember(attempt)
+                if is_stream:
+                    await relay.relay_events(call, response, turn, request_id, self._stall_s)
+                else:
+                    await relay.relay_body(call, response.head, body, turn, request_id)
+                break
+        self._note_short_reply(turn)
+
+    def _remember(self, attempt: _Attempt) -> None:
+        turn = attempt.turn
+        if attempt.refuses_user:
+            self._refusing_user.add(turn.character.model)
+        if attempt.has_overflowed and attempt.limit_bytes is not None:
+            self._limits.set(turn.caller.user, turn.character.model, attempt.limit_bytes, time.monotonic())
+
+    def _note_short_reply(self, turn: Turn) -> None:
+        """llama.cpp accepts a prompt that leaves no room for the reply. That reply has been paid for, but the next gets its room."""
+        output = turn.recorder.output
+        allowed = turn.request.max_tokens
+        if not turn.quotes or output.metadata.get("finish_reason") != "length" or output.token_count is None:
+            return
+        if output.token_count < (CUT_SHORT_SHARE * allowed or context_limits.TOKENS_MIN):
+            sent_bytes = _own_bytes(turn) + _block_bytes(turn)
+            missing_bytes = ((allowed or 2 * context_limits.TOKENS_MIN) - output.token_count) * prompt.BYTES_PER_TOKEN
+            limit_bytes = int(max(sent_bytes - missing_bytes, sent_bytes // 2) * context_limits.MARGIN)
+            self._limits.set(turn.caller.user, turn.character.model, limit_bytes, time.monotonic())
+
+
+class _Attempt:
+    """The request to the model, which each refusal may change."""
+
+    def __init__(self, turn: Turn, *, refuses_user: bool) -> None:
+        self.turn = turn
+        self.refuses_user = refuses_user
+        self.limit_bytes: int | None = None
+        """Set after the model has refused the block."""
+        self.has_overflowed = False
+        """It was refused for its size, and not for its content or some other reason."""
+
+    def body(self) -> bytes:
+        turn = self.turn
+        fields = {name: value for name, value in turn.request.fields.items() if not (self.refuses_user and name in USER_FIELDS)}
+        messages = prompt.messages_for_model(turn.request, turn.system_prompt, turn.block(), turn.dropped)
+        return encode({**fields, "model": turn.character.model, "messages": messages})
+
+    def adjust(self, status: int, error: bytes) -> bool:
+        """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
+        if status == 200 and _ERROR_FIRST.match(error) and context_limits.mentions_overflow(error):
+            status = 400
+        if status in _INVALID and self._is_about_user_field(error):
+            self.refuses_user = True
+            return True
+        is_overflow = status == 413 or context_limits.mentions_overflow(error)
+        may_be_about_block = status in _INVALID or (status >= 500 and is_overflow)
+        if not may_be_about_block or not self.turn.quotes:
+            return False
+        self.has_overflowed |= is_overflow
+        self._shrink(error)
+        return True
+
+    def _is_about_user_field(self, error: bytes) -> bool:
+        has_field = not self.refuses_user and any(name in self.turn.request.fields for name in USER_FIELDS)
+        return has_field and bool(_USER_FIELD.search(error) and _UNKNOWN_FIELD.search(error))
+
+    def _shrink(self, error: bytes) -> None:
+        """The second attempt has the block that should fit, and the third has none."""
+        turn = self.turn
+        block_bytes = _block_bytes(turn)
+        own_bytes = _own_bytes(turn)
+        if self.limit_bytes is not None:
+            turn.quote(0)
+            self.limit_bytes = int(own_bytes * context_limits.MARGIN)
+            return
+        estimated_bytes = context_limits.estimate(error, own_bytes + block_bytes, turn.request.max_tokens)
+        self.limit_bytes = estimated_bytes or int(own_bytes * context_limits.MARGIN)
+        turn.quote(_room_within(turn, self.limit_bytes, block_bytes))

@@ -1,0 +1,129 @@
+"""The index terms of the collection `personas`: those of memories, and the upkeep of the conversations' search index."""
+
+from collections import deque
+from collections.abc import Mapping
+from functools import cached_property
+from typing import NamedTuple
+
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
+from agent.documents.interface.jobs import Replica, UnfinishedError
+from agent.documents.interface.terms import CollectionIndex, Term
+from agent.documents.keys import DocumentKey
+from agent.roleplay.chat import words
+from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, recency
+from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
+from agent.roleplay.chat.indexes import memory_model, message_index, vector_rows
+from agent.roleplay.chat.indexes.memory_cache import MemoryCache
+from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas.model import COLLECTION
+
+
+class Removal(NamedTuple):
+    """What a change or a snapshot has removed from a conversation."""
+
+    message_ids: list[str] | None
+    """None if they are unknown."""
+    is_retention: bool
+
+    @classmethod
+    def of(cls, document: Document, change: Change | None) -> Removal | None:
+        """The messages that a change has removed. None for an edit, after which no message is gone."""
+        if change is None or change.removed_events is None or not document.exists:
+            return cls(None, is_retention=False)
+        written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
+        gone = [message_id for message_id in change.removed_events if message_id not in written]
+        return cls(gone, is_retention=bool(written)) if gone else None
+
+
+class PersonaIndex(CollectionIndex[Replica]):
+    """Keeps the terms of memories, the ranks of conversations and their search index in step with each change."""
+
+    version = f"w{words.VERSION}or"  # the owners and the recency of conversations are indexed
+    keeps_vectors = False
+    """Set while messages are embedded. Retention then spares the vectors of the messages that stay."""
+
+    @cached_property
+    def awaiting_rebuild(self) -> deque[DocumentKey]:
+        """The conversations whose search index a migration has dropped. `MessageSearch.rebuild` takes them."""
+        return deque()
+
+    @cached_property
+    def awaiting_rank(self) -> deque[DocumentKey]:
+        """The conversations whose last message has yet to be found. `FollowUps` takes them."""
+        return deque()
+
+    @cached_property
+    def awaiting_check(self) -> deque[DocumentKey]:
+        """The conversations whose search index may hold the words of a deleted message. `FollowUps` takes them."""
+        return deque()
+
+    @cached_property
+    def deleted_elsewhere(self) -> deque[tuple[DocumentKey, DeletedBranches]]:
+        """The branches that other replicas have just deleted. `FollowUps` takes them."""
+        return deque()
+
+    @cached_property
+    def deleted_from(self) -> deque[DocumentKey]:
+        """The conversations that have just lost messages, other than by retention. `Searches` takes them."""
+        return deque()
+
+    @cached_property
+    def memory_cache(self) -> MemoryCache:
+        return MemoryCache()
+
+    def covers(self, document_id: str) -> bool:
+        return super().covers(document_id) or memory_model.is_memory(DocumentKey(self.collection, document_id))
+
+    def terms(self, document_id: str, document: Document) -> list[Term]:
+        terms = super().terms(document_id, document)
+        if memory_model.is_memory(DocumentKey(self.collection, document_id)):
+            terms += memory_model.terms(document_id, document)
+        return terms
+
+    def on_update(
+        self, replica: Replica, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None
+    ) -> None:
+        if memory_model.is_memory(key):
+            self.memory_cache.on_update(replica, key, document)
+        elif ids.conversation_name(key):
+            branch_gaps.on_added(replica, key, added)
+            if change is not None and change.origin != replica.origin:
+                self.deleted_elsewhere.extend((key, deleted) for deleted in deleted_branches.begun_by(added))
+            try:
+                recency.on_update(replica, key, document, added, removed, change)
+            except UnfinishedError:
+                self.awaiting_rank.append(key)
+
+    def on_removal(self, replica: Replica, key: DocumentKey, document: Document, change: Change | None) -> None:
+        removal = Removal.of(document, change) if ids.conversation_name(key) else None
+        if removal is None:
+            return
+        if not removal.is_retention:
+            self.deleted_from.append(key)
+        if self.covers(key.id) or (change is None and not document.exists and replica.load(key).is_being_deleted):
+            return  # its terms have been replaced, or the steps of its deletion call `drop_some`
+        if not document.exists or (removal.is_retention and not self.keeps_vectors):
+            replica.set_terms(key, [])  # this needs no read, and joins the batch's one statement
+            return
+        self.drop_removed(replica, key, removal, change)
+
+    def drop_removed(self, replica: Replica, key: DocumentKey, removal: Removal, change: Change | None) -> None:
+        """Take the removed messages out of the conversation's vectors and words."""
+        vector_rows.drop_messages(replica, key, removal.message_ids)
+        if message_index.drop_removed(replica, key, change):
+            self.awaiting_check.append(key)
+
+    def repair(self, replica: Replica, key: DocumentKey) -> None:
+        if ids.conversation_name(key):
+            try:
+                recency.rebuild(replica, key)
+            except UnfinishedError:
+                self.awaiting_rank.append(key)
+
+
+def memory_cache_of(indexes: Mapping[str, object]) -> MemoryCache:
+    """`indexes` are a store's, by collection."""
+    index = indexes[COLLECTION]
+    assert isinstance(index, PersonaIndex)
+    return index.memory_cache

@@ -1,0 +1,315 @@
+"""Answers a recall. Each owner finds its best candidates in an index and scores them exactly, and the best of all are returned."""
+
+import asyncio
+import sys
+import time
+from collections.abc import Iterable
+from functools import partial
+from importlib import import_module
+from itertools import compress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from agent.core.clocks.vector import merge
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.scans import Reader, Row, Scanner
+from agent.documents.interface.service import Versioned
+from agent.documents.interface.terms import backfill
+from agent.documents.keys import DocumentKey
+from agent.roleplay.chat.indexes import memory_model
+from agent.roleplay.chat.indexes.memory_model import Memory, StoredMemory
+from agent.roleplay.chat.indexes.ranking import Ranking
+from agent.roleplay.chat.memories.memory_scans import EmptyScopes, IndexScans
+from agent.roleplay.chat.memories.writes import key_for_user, read_stored
+from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas.context_model import ContextQuery
+from agent.roleplay.chat.personas.layout import ChatRequests
+from agent.roleplay.chat.personas.model import COLLECTION, Filter, RecallQuery
+from agent.roleplay.chat.personas.stories import MEMORY_KEY
+from agent.roleplay.chat.scoring.meaning import Meaning, MeaningOf
+from agent.roleplay.chat.scoring.topics import topics_of
+from agent.roleplay.chat.words import query_words
+from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.api.user_key import MANAGER_USER
+
+if TYPE_CHECKING:
+    from agent.roleplay.chat.memories.qdrant import QdrantIndex
+
+LORE: Final = ""
+"""Stands for the user of the memories that have none."""
+SIMILARITY_WEIGHT: Final = 0.25
+"""In a recall by both text and embedding. The rest is the text's."""
+UNINDEXED_MAX: Final = 20_000
+"""While the index is rebuilt, a recall reads up to this many memories instead."""
+SIMILAR_MIN: Final = 256
+SIMILAR_FILTERED: Final = 10_000
+"""How many of the memories that are nearest to a text get a similarity: at least, and before a filter."""
+COMBINED_CANDIDATES: Final = 4
+"""Such a recall scores this many times its limit from each index."""
+
+
+class PartQuery(Struct, frozen=True, array_like=True):
+    persona: str
+    users: list[str | None]
+    """None stands for all."""
+    vector: bytes
+    limit: int
+    now: float
+    text: str | None
+    where: Filter
+    partitions: list[int] = []
+    is_for_prompt: bool = False
+    """Scores by `Scorer.for_prompt`."""
+    meaning: Meaning | None = None
+    """Of `text`."""
+    other_stories: list[str] = []
+    """The memories that are only for one of these are not ranked."""
+    memory_id: str | None = None
+    """Only this memory is a candidate."""
+
+
+class RecallPart(Struct, frozen=True, array_like=True):
+    memories: list[Memory]
+    version: dict[str, int]
+
+
+class Candidates(NamedTuple):
+    documents: list[str]
+    """The IDs of the documents that may hold the best memories."""
+    text_scores: dict[str, float]
+    """By document."""
+
+
+_NO_MEMORIES: Final = Candidates([], {})
+_RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
+
+
+async def import_scoring() -> None:
+    """NumPy must not load on the event loop."""
+    if not hasattr(sys.modules.get("agent.roleplay.chat.scoring.relevance"), "Scorer"):
+        await asyncio.to_thread(import_module, "agent.roleplay.chat.scoring.relevance")
+
+
+def _index_row(persona: str, stored: StoredMemory) -> Row:
+    term = memory_model.text_term(persona, stored.memory)
+    return term.key, stored.key.id, term.data
+
+
+def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
+    return sorted(memories, key=lambda memory: (memory.score, memory.time, memory.id), reverse=True)[:limit]
+
+
+def _users_of(query: RecallQuery) -> list[str | None]:
+    if query.user is None:
+        return [LORE]
+    return [query.user, LORE] if query.lore else [query.user]
+
+
+class Recall:
+    def __init__(self, requests: ChatRequests, scanner: Scanner, qdrant: QdrantIndex | None, meaning_of: MeaningOf) -> None:
+        self._meaning_of = meaning_of
+        self._service = requests.service
+        self._config = requests.config
+        self._requests = requests
+        self._scanner = scanner
+        self._index_scans = IndexScans(requests, scanner)
+        self._empty = EmptyScopes(requests.service)
+        self._qdrant = qdrant
+        requests.forwarder.handle(_RECALL, self._part)
+
+    async def recall(self, persona: str, query: RecallQuery, deadline: float) -> Versioned[list[Memory]]:
+        """A caller's own embedding takes the place of the text's."""
+        if query.id is not None and (query.query is not None or query.where):
+            raise bad("id", query.id, "no `query` or `where` beside it")
+        users = _users_of(query)
+        whole = PartQuery(persona, users, memory_model.pack(query.embedding), query.limit, time.time(), query.query, query.where)
+        whole = replace(whole, memory_id=query.id)
+        if query.query and not query.embedding:
+            whole = replace(whole, meaning=await self._meaning_of([query.query]))
+        return await self._gather(whole, deadline)
+
+    async def for_prompt(self, persona: str, query: ContextQuery, meaning: Meaning | None, limit: int, deadline: float) -> list[Memory]:
+        """Return the user's memories and the lore that deserve a place in a prompt of this story.
+
+        The index finds a story's memories only by its name. So when those of another story take
+        places, the ranking is repeated without that story.
+        """
+        users: list[str | None] = [LORE] if query.user == MANAGER_USER else [query.user, LORE]
+        whole = PartQuery(persona, users, b"", limit, time.time(), query.query, {}, is_for_prompt=True, meaning=meaning)
+        while limit:
+            found = (await self._gather(whole, deadline)).value
+            others = {str((one.metadata or {})[MEMORY_KEY]) for one in found if not query.includes_memory(one.metadata)}
+            if others.issubset(whole.other_stories):
+                return [one for one in found if query.includes_memory(one.metadata)]
+            whole = replace(whole, other_stories=sorted(others.union(whole.other_stories)))
+        return []
+
+    async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
+        persona = whole.persona
+        users = whole.users
+        partitions = None if None in users else {ids.home_partition(user or persona) for user in users}
+        parts = await self._requests.gather(partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
+        # A memory is in two places while it moves between cells, and after two regions have given it to different users.
+        by_time = [memory for part in parts for memory in part.memories if whole.memory_id in (None, memory.id)]
+        by_time.sort(key=lambda memory: memory.time)
+        latest = {memory.id: memory for memory in by_time}
+        version = merge(*(part.version for part in parts))
+        return Versioned(_best(latest.values(), whole.limit), version)
+
+    async def _part(self, query: PartQuery, peer: str) -> RecallPart:
+        service = self._service
+        empty_users = [self._empty.users(partition, query.persona) for partition in query.partitions]
+        users = [user for user in query.users if not (query.is_for_prompt and all(user in empty for empty in empty_users))]
+        if not users:
+            return RecallPart([], self._heads(query.partitions))
+        rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
+        names: list[str] = []
+        text_scores: dict[str, float] = {}
+        must_scan = query.text is not None or bool(query.where)
+        is_indexed = must_scan and await self._is_indexed(query.partitions)
+        for ranking in rankings:
+            if must_scan:
+                candidates = await self._scan_candidates(ranking, query, is_indexed=is_indexed)
+            else:
+                candidates = await self._candidates(ranking, query)
+            if candidates is _NO_MEMORIES and is_indexed:
+                for empty in empty_users:
+                    empty.add(ranking.user)
+            names += candidates.documents
+            text_scores |= candidates.text_scores
+        keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
+        own = await service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
+        found = [stored for memories in own.value for stored in memories]
+        found.sort(key=lambda stored: stored.entry.order())
+        latest = {stored.memory.id: stored for stored in found}
+        covered = [stored for stored in latest.values() if any(ranking.covers(stored.memory) for ranking in rankings)]
+        wanted = [stored for stored in covered if stored.memory.has(query.where)]
+        if query.text is not None and not query.vector:
+            scored = _by_text(wanted, text_scores, b"")
+        elif query.text is not None:
+            scored = await asyncio.to_thread(_by_text, wanted, text_scores, query.vector)
+        elif query.vector:
+            scored = await asyncio.to_thread(_by_similarity, wanted, query.vector)
+        else:
+            scored = [replace(stored.memory, score=rankings[0].score(stored.memory)) for stored in wanted]
+        version = merge(self._heads(query.partitions), own.version)
+        return RecallPart(_best(scored, query.limit), version)
+
+    def _heads(self, partitions: list[int]) -> dict[str, int]:
+        """A recall also depends on the memories that it does not return."""
+        state = self._service.state
+        return merge(*(state.clock(partition, COLLECTION).heads for partition in partitions))
+
+    async def _candidates(self, ranking: Ranking, query: PartQuery) -> Candidates:
+        if query.memory_id is not None:
+            key = key_for_user(memory_model.own_key(query.persona, query.memory_id), ranking.user)
+            return Candidates([key.id] if key.partition in query.partitions else [], {})
+        if query.vector:
+            return Candidates(await self._nearest(ranking, query, query.limit), {})
+        by_server = await self._scanner.run(query.partitions, partial(ranking.select, count=query.limit))
+        return Candidates([rank.document for ranks in by_server for rank in ranks], {})
+
+    async def _scan_candidates(self, ranking: Ranking, query: PartQuery, *, is_indexed: bool) -> Candidates:
+        await import_scoring()
+        from agent.roleplay.chat.indexes.text_search import MemoryScan
+        from agent.roleplay.chat.scoring.relevance import best_first
+
+        topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
+        words = [word for topic in topics for word in topic.words] or query_words(query.text or "")
+        excluded = [memory_model.filter_hashes({MEMORY_KEY: story})[0] for story in query.other_stories]
+        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where), excluded)
+        count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
+
+        unindexed = []
+        by_server = []
+        if is_indexed:
+            by_server = await self._index_scans.run(ranking.persona, ranking.user, query.partitions, new_scan)
+        else:
+            unindexed = await self._read_all(ranking, query.partitions)
+        if not unindexed and not any(scan.names for scan in by_server):
+            return _NO_MEMORIES
+        similarities = await self._similarities(ranking, query)
+
+        def choose() -> tuple[Candidates, set[str] | None]:
+            """Also returns the documents that pass the filter, if there is one."""
+            scan = new_scan().add([[_index_row(ranking.persona, stored) for stored in unindexed]])
+            for other in by_server:
+                scan.include(other)
+            if query.text is None:
+                scores = scan.ranks(ranking)
+            elif query.is_for_prompt:
+                scores = scan.prompt_scores(ranking, topics, similarities)
+            else:
+                scores = scan.search_scores(similarities)
+            passes = scan.passing()
+            best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
+            passing = set(compress(scan.names, passes)) if query.where else None
+            text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
+            return Candidates(list(best), text_scores), passing
+
+        candidates, passing = await asyncio.to_thread(choose)
+        if query.vector:
+            candidates.documents.extend(await self._nearest(ranking, query, count, passing))
+        return candidates
+
+    async def _similarities(self, ranking: Ranking, query: PartQuery) -> list[dict[str, float]]:
+        """For each topic of the text, by document."""
+        if query.meaning is None:
+            return []
+        count = SIMILAR_FILTERED if query.where or query.other_stories else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
+        return await self._index_scans.similarities(ranking.persona, ranking.user, query.partitions, query.meaning, count)
+
+    async def _is_indexed(self, partitions: list[int]) -> bool:
+        """False while the index is being built."""
+        return await self._service.on_replicas(partitions, lambda replicas: not backfill.pending(replicas, COLLECTION))
+
+    async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
+        """Finds them by their ranking terms, which a new index leaves as they are."""
+        by_server = await self._scanner.run(partitions, partial(ranking.select, count=UNINDEXED_MAX + 1))
+        keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
+        if len(keys) > UNINDEXED_MAX:
+            raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+        read = await self._service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
+        return [stored for found in read.value for stored in found]
+
+    async def _nearest(self, ranking: Ranking, query: PartQuery, count: int, among: set[str] | None = None) -> list[str]:
+        if self._qdrant is not None and among is None:
+            found = await self._qdrant.search(ranking.persona, ranking.user, query.vector, count, query.partitions)
+            if found is not None:
+                return found
+
+        def scan(reader: Reader) -> list[str]:
+            from agent.roleplay.chat.memories.similarity import nearest  # NumPy loads only if needed, and not on the event loop
+
+            return nearest(reader, ranking.persona, ranking.user, query.vector, count + max(count // 4, 8), among)
+
+        by_server = await self._scanner.run(query.partitions, scan, slow=True)
+        return [name for names in by_server for name in names]
+
+
+def _by_text(memories: list[StoredMemory], text_scores: dict[str, float], vector: bytes) -> list[Memory]:
+    """Leaves out the memories that have neither one of the words nor a comparable embedding."""
+    similarities = {}
+    weight = 0.0
+    if vector:
+        similarities = {memory.id: memory.score or 0.0 for memory in _by_similarity(memories, vector)}
+        weight = SIMILARITY_WEIGHT
+    scored = []
+    for stored in memories:
+        text_score = text_scores.get(stored.key.id, 0.0)
+        if text_score or stored.memory.id in similarities:
+            similarity = similarities.get(stored.memory.id, 0.0)
+            score = (1 - weight) * text_score + weight * similarity
+            scored.append(replace(stored.memory, score=score))
+    return scored
+
+
+def _by_similarity(memories: Iterable[StoredMemory], query: bytes) -> list[Memory]:
+    from agent.roleplay.chat.memories.similarity import cosines
+
+    with_vectors = ((stored.memory, stored.vector()) for stored in memories)
+    comparable = [(memory, vector) for memory, vector in with_vectors if len(vector) == len(query)]
+    scores = cosines([vector for _, vector in comparable], query)
+    return [replace(memory, score=score) for (memory, _), score in zip(comparable, scores, strict=True)]

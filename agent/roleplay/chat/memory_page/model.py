@@ -1,0 +1,93 @@
+"""The requests and responses of `/v1/memory/NAME`."""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from agent.core.schema import ForBrowsers
+from agent.roleplay.chat.personas.context_model import Fact, Passage
+from agent.roleplay.chat.personas.model import Name
+from agent.roleplay.chat.personas.stories import StoryName
+
+
+class ListedChat(Struct, frozen=True):
+    conversation: str
+    story: str
+    title: str
+    messages: int
+    time: float
+    """Of its last message."""
+
+
+class ListedFact(Struct, frozen=True):
+    id: str
+    content: str
+    story: str
+    """Empty if it is quoted in every story."""
+
+
+class MemoryOverview(Struct, frozen=True):
+    user: str
+    chats: list[ListedChat]
+    """The latest first."""
+    facts: list[ListedFact]
+    more: bool
+    """The user has further chats or facts."""
+
+
+class ChatSelection(Struct, frozen=True, forbid_unknown_fields=True):
+    conversation: ForBrowsers[Name]
+    before: ForBrowsers[Annotated[str, Meta(max_length=200)]] = ""
+    """The `earlier` of the previous page."""
+
+
+class ListedMessage(Struct, frozen=True):
+    id: str
+    author: str
+    time: float
+    texts: list[str]
+    """Every text that is stored for it, also those that the history no longer shows. Empty for an attachment or a tool call alone."""
+
+
+class StoredMessages(Struct, frozen=True):
+    messages: list[ListedMessage]
+    """Of all branches, oldest first. Forgotten ones are left out."""
+    earlier: str
+    """Empty on the first page of the chat."""
+
+
+class MemoryQuestion(Struct, frozen=True, forbid_unknown_fields=True):
+    question: ForBrowsers[Annotated[str, Meta(min_length=1, max_length=16_000)]]
+    story: ForBrowsers[StoryName] = ""
+
+
+class Recollection(Struct, frozen=True):
+    facts: list[Fact]
+    passages: list[Passage]
+
+
+class NewPin(Struct, frozen=True, forbid_unknown_fields=True):
+    content: ForBrowsers[Annotated[str, Meta(min_length=1, max_length=1000)]]
+    story: ForBrowsers[StoryName] = ""
+
+    def __post_init__(self) -> None:
+        if self.content.isspace():
+            raise ValueError("expected `content` that is not blank")
+
+
+class Forgetting(Struct, frozen=True, forbid_unknown_fields=True):
+    """Names a fact, a story, a conversation, or a conversation and one of its messages."""
+
+    fact: ForBrowsers[Name | None] = None
+    story: ForBrowsers[StoryName] = ""
+    conversation: ForBrowsers[Name | None] = None
+    message: ForBrowsers[Name | None] = None
+
+    def __post_init__(self) -> None:
+        if sum(map(bool, (self.fact, self.story, self.conversation))) != 1 or (self.message and not self.conversation):
+            raise ValueError("expected one of `fact`, `story` and `conversation`, and `message` only with `conversation`")
+
+
+class Forgotten(Struct, frozen=True):
+    forgotten: int
+    """The number of facts, messages or chats."""

@@ -1,0 +1,63 @@
+"""Calls a model's server through this agent's own proxy, for completions and for embeddings."""
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from string import punctuation
+from typing import Any
+from urllib.parse import quote, urlsplit
+
+from agent import __version__
+from agent.proxy.inference.core.text_events import TextParser
+from agent.roleplay.chat.local_request import LocalRequest
+
+
+class ModelServer:
+    """One route of a server. `accept` makes the proxy's protocol for a new connection."""
+
+    def __init__(self, accept: Callable[[], Any], upstream: str, path: str) -> None:
+        base = urlsplit(upstream)
+        target = f"{base.path.rstrip('/')}/{path}?{base.query}".removesuffix("?")
+        name, colon, port = base.netloc.partition(":")
+        self._accept = accept
+        self._target = quote(target, safe=punctuation)
+        self._host = base.netloc
+        self._local_host = f"{name}.localhost{colon}{port}"
+        self._local_models: set[str] = set()
+
+    @asynccontextmanager
+    async def post(
+        self, model: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None = None
+    ) -> AsyncIterator[LocalRequest]:
+        """Send JSON, and yield the response. Raises ResponseError or TimeoutError.
+
+        The proxy counts a stream's tokens with the caller's `parser`.
+
+        Ollama on loopback answers with an empty 403 unless the Host header is local. The request
+        is then repeated with such a name, which the model's later requests have at once.
+        """
+        if model not in self._local_models:
+            async with self._request(self._host, body, headers, parser) as response:
+                if response.head.status != 403 or (await response.read()).strip():
+                    yield response
+                    return
+        async with self._request(self._local_host, body, headers, parser) as response:
+            if response.head.status < 500 and response.head.status != 403:
+                self._local_models.add(model)
+            yield response
+
+    def _request(self, host: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None) -> LocalRequest:
+        fields = {
+            "Host": host,
+            "Content-Type": "application/json",
+            "Content-Length": len(body),
+            "User-Agent": f"pilotfish/{__version__}",
+            "Accept": "*/*",
+            "Accept-Encoding": "identity",
+            **headers,
+        }
+        lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+        head = f"POST {self._target} HTTP/1.1\r\n{lines}\r\n"
+        connection = self._accept()
+        connection.is_internal = True
+        connection.text_parser = parser
+        return LocalRequest(connection, head.encode() + body)

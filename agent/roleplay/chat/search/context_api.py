@@ -1,0 +1,240 @@
+"""Gathers what a persona knows that bears on a user's message: lore, memories, and passages of that user's chats with it."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec import Struct
+from msgspec.json import Decoder
+from msgspec.structs import asdict, replace
+
+from agent.documents.interface.owners import Operation
+from agent.documents.interface.routes import Response
+from agent.documents.interface.service import Versioned
+from agent.documents.interface.subjects import guard_of
+from agent.documents.keys import check_name
+from agent.documents.replication.core.partitions import partition_of
+from agent.roleplay.chat import time_zones
+from agent.roleplay.chat.indexes.scopes import Scope
+from agent.roleplay.chat.memories.recall import Recall
+from agent.roleplay.chat.migrations.story_names import StoryNames
+from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
+from agent.roleplay.chat.personas.layout import ChatRequests
+from agent.roleplay.chat.personas.model import COLLECTION
+from agent.roleplay.chat.personas.request_names import persona_name
+from agent.roleplay.chat.personas.stories import ReachOf, default_reach
+from agent.roleplay.chat.scoring.meaning import Meaning
+from agent.roleplay.chat.scoring.periods import period_in
+from agent.roleplay.chat.scoring.topics import Topic, topics_of
+from agent.roleplay.chat.search.passage_reader import PassageReader, shortened
+from agent.roleplay.chat.search.searches import Searches
+from agent.roleplay.chat.search.word_cache import LOADING_WAIT_S
+from agent.roleplay.chat.words import terms_of
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import bad
+
+if TYPE_CHECKING:
+    from agent.roleplay.chat.scoring.vectors import VectorSet
+    from agent.roleplay.chat.search.corpus import Corpus
+    from agent.roleplay.chat.search.later_mentions import Statement
+
+MEMORY_BYTES: Final = 80
+"""The size of a short memory, which determines how many are recalled."""
+BACKGROUND_SHARE: Final = 0.25
+"""Of the passages' budget: the most that goes to messages which match no word of the query."""
+INLINE_LENGTH_MAX: Final = 1000
+_QUERY: Final = Decoder(ContextQuery)
+
+
+class ChatsQuery(Struct, frozen=True, array_like=True):
+    persona: str
+    query: ContextQuery
+    partitions: list[int]
+    meaning: Meaning | None = None
+    time_zone: str = ""
+
+
+_CHATS: Final = Operation("chats.context", ChatsQuery, Context)
+
+
+class _Snapshot(NamedTuple):
+    """A user's index at one moment, and the topics of the query that it was read for."""
+
+    scope: Scope
+    topics: list[Topic]
+    corpus: Corpus
+    has_all_terms: bool
+
+
+def _own_statements(passages: list[Passage], user: str, found: list[Passage]) -> list[Passage]:
+    """Those of the user that are new. "Who am I?" has no word in common with "I'm Cleo", so no search finds that."""
+    texts = {passage.content for passage in found}
+    own: dict[str, Passage] = {}
+    for passage in passages:
+        if passage.author == user and passage.content not in texts:
+            own.setdefault(passage.content, passage)
+    return list(own.values())
+
+
+async def _topics(query: ContextQuery) -> list[Topic]:
+    is_long = len(query.query) > INLINE_LENGTH_MAX
+    return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
+
+
+class ContextApi:
+    def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall, reach_of: ReachOf = default_reach) -> None:
+        self._reach_of = reach_of
+        self._story_names = StoryNames(requests.service)
+        self._requests = requests
+        self._service = requests.service
+        self._search = searches.messages
+        self._chats = searches.chats
+        self._words = searches.words
+        self._vectors = searches.vectors
+        self._meaning_of = searches.meaning_of
+        self._recall = recall
+        requests.forwarder.handle(_CHATS, self._search_here)
+
+    async def gather(self, call: Call) -> Response:
+        query = await self._checked(call, call.read_body(_QUERY))
+        read = partial(self._read, persona_name(call), query, self._time_zone(call), self._requests.deadline(call))
+        return asdict(await self._at_level(call, query.user, read))
+
+    async def open(self, call: Call, query: ContextQuery) -> Search:
+        """Begin a search at the user's owner, and leave the ranking for later.
+
+        The ranking uses the index as it is now, so a turn can store its messages meanwhile.
+        """
+        persona = persona_name(call)
+        query = await self._checked(call, query)
+        scope = Scope.of_user(ids.home_partition(query.user), persona, query.user)
+        snapshot = await self._at_level(call, query.user, partial(self._snapshot, scope, query))
+        recall = partial(self._read, persona, time_zone=self._time_zone(call), deadline=self._requests.deadline(call), snapshot=snapshot)
+        return Search(await self._similar_chats(snapshot, query), recall)
+
+    def _time_zone(self, call: Call) -> str:
+        return time_zones.checked("time_zone", call.plan.text("time_zone")) or self._requests.config.time_zone
+
+    async def _checked(self, call: Call, query: ContextQuery) -> ContextQuery:
+        """Check the query, and fill in the character's reach."""
+        if "/" in check_name("user", query.user):
+            raise bad("user", query.user, "a name without a slash")
+        if query.remember == "chat" and query.bytes and not query.conversation:
+            raise bad("conversation", "", 'a conversation, since `remember` is "chat"')
+        persona = persona_name(call)
+        if query.bytes:
+            reach = query.remember or await self._reach_of(persona, query.user)
+            query = replace(query, remember=reach)
+        return query
+
+    async def _at_level[T](self, call: Call, user: str, read: Callable[[], Awaitable[T]]) -> T:
+        """Run a read once the user's token has been checked, and the consistency level is met."""
+
+        async def versioned() -> Versioned[T]:
+            return Versioned(await read(), {})
+
+        key = self._requests.locate(self._service.key(COLLECTION, ids.conversation_id(persona_name(call), user)))
+        if (guard := guard_of(call.plan)) is not None:
+            await self._service.on_replica(key.partition, guard)
+        required = self._requests.requirement(call, key)
+        return (await self._requests.consistency.read(key, required, versioned)).value
+
+    async def _read(self, persona: str, query: ContextQuery, time_zone: str, deadline: float, snapshot: _Snapshot | None = None) -> Context:
+        topics = await _topics(query) if snapshot is None else snapshot.topics
+        meaning = await self._meaning_of([topic.text for topic in topics]) if query.bytes else None
+
+        async def search_chats() -> list[Context]:
+            if snapshot is not None:
+                vector_sets = await self._vector_sets(snapshot.scope, meaning)
+                return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets, time_zone))]
+            share_of = partial(ChatsQuery, persona, query, meaning=meaning, time_zone=time_zone)
+            return await self._requests.gather([partition_of(query.user)], _CHATS, share_of, deadline)
+
+        recalling = self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
+        memories, parts = await asyncio.gather(recalling, search_chats())
+        fitted = partial(shortened, topics=topics, budget_bytes=query.bytes)
+        return Context(
+            lore=await fitted([Fact(one.id, one.content) for one in memories if one.user is None]),
+            memories=await fitted([Fact(one.id, one.content) for one in memories if one.user is not None]),
+            passages=[passage for part in parts for passage in part.passages],
+            chats=[chat for part in parts for chat in part.chats],
+        )
+
+    # -- this agent's partitions
+
+    async def _search_here(self, request: ChatsQuery, peer: str) -> Context:
+        """Searches the conversations named `USER/…`. A request that asks for nothing only brings its conversation's index up to date."""
+        query = request.query
+        (partition,) = request.partitions
+        scope = Scope.of_user(partition, request.persona, query.user)
+        if not (query.bytes or query.fingerprints):
+            if query.conversation:
+                await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
+            return Context()
+        snapshot, vector_sets = await asyncio.gather(self._snapshot(scope, query), self._vector_sets(scope, request.meaning))
+        passages = await self._passages(snapshot, query, request.meaning, vector_sets, request.time_zone)
+        return Context(passages=passages, chats=await self._similar_chats(snapshot, query))
+
+    async def _snapshot(self, scope: Scope, query: ContextQuery) -> _Snapshot:
+        topics = await _topics(query)
+        corpus = await self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words]))
+        has_all_terms = self._words.has_all_terms(scope, corpus)
+        if has_all_terms:
+            await self._chats.load(scope, corpus.keys, len(corpus.messages))
+        return _Snapshot(scope, topics, corpus, has_all_terms)
+
+    async def _similar_chats(self, snapshot: _Snapshot, query: ContextQuery) -> list[SimilarChat]:
+        from agent.roleplay.chat.search import similar_chats
+
+        whole = snapshot.corpus
+        if not (whole.keys and query.fingerprints):
+            return []
+        corpus = await self._quotable(whole, query)
+        own = await whole.compute(similar_chats.find, corpus, query) if corpus.keys else []
+        return own + await whole.compute(similar_chats.in_other_stories, whole, query)
+
+    async def _passages(
+        self, snapshot: _Snapshot, query: ContextQuery, meaning: Meaning | None, vector_sets: list[VectorSet], time_zone: str
+    ) -> list[Passage]:
+        from agent.roleplay.chat.search import later_mentions, passages
+
+        scope, topics, whole, has_all_terms = snapshot
+        corpus = await self._quotable(whole, query)
+        if not (corpus.keys and query.bytes):
+            return []
+        period = period_in(query.query, time.time(), time_zones.zone_of(time_zone))
+        candidates = await whole.compute(passages.candidates, corpus, query, topics, meaning, vector_sets, period)
+        reader = PassageReader(self._search)
+        found = await reader.fill(candidates, query.bytes)
+        if found and period is not None and period.is_subject:
+            return await shortened(found, topics, query.bytes)
+        if statements := later_mentions.statements(found, topics[0].words):
+            mentioning = corpus
+            if not has_all_terms:
+                mentioning = await self._corpus_for(statements, scope, query)
+            hits = await whole.compute(later_mentions.find, mentioning, query, statements)
+            found = later_mentions.merged(found, await reader.read(hits), query.bytes)
+        quoted = await shortened(found, topics, query.bytes)
+        background_bytes = int(query.bytes * BACKGROUND_SHARE)
+        room = query.bytes - sum(len(passage.content.encode()) for passage in quoted)
+        if 0 < background_bytes <= room:
+            hits = await whole.compute(passages.background, corpus, query)
+            background = _own_statements(await reader.read(hits), query.user, found)
+            quoted += await shortened(background, topics, background_bytes)
+        return quoted
+
+    async def _quotable(self, corpus: Corpus, query: ContextQuery) -> Corpus:
+        """Return the chats that the prompt may quote."""
+        is_outside_stories = query.bytes and not query.story and query.remember in (None, "story")
+        lookalikes = await self._story_names.lookalikes(corpus.keys) if is_outside_stories else set()
+        return corpus.only(lambda key: query.includes(ids.conversation_name(key)) or key in lookalikes)
+
+    async def _corpus_for(self, statements: list[Statement], scope: Scope, query: ContextQuery) -> Corpus:
+        terms = [term for one in statements for term in one.weights]
+        return await self._quotable(await self._words.corpus(scope, terms), query)
+
+    async def _vector_sets(self, scope: Scope, meaning: Meaning | None) -> list[VectorSet]:
+        return [] if meaning is None else await self._vectors.sets([scope], meaning.model, LOADING_WAIT_S)

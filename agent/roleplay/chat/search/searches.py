@@ -1,0 +1,50 @@
+"""The indexes of an owner's conversations, which all its searches share."""
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from agent.documents.interface.scans import Scanner
+from agent.roleplay.chat.admission import Admission
+from agent.roleplay.chat.embeddings.vector_cache import VectorCache
+from agent.roleplay.chat.indexes.message_cache import MessageCache
+from agent.roleplay.chat.indexes.scope_cache import ScopeCache
+from agent.roleplay.chat.personas.layout import ChatRequests
+from agent.roleplay.chat.scoring.meaning import Meaning
+from agent.roleplay.chat.search.message_search import MessageSearch
+from agent.roleplay.chat.search.word_cache import WordCache
+
+if TYPE_CHECKING:
+    from agent.roleplay.chat.embeddings.embedder import Embedder
+
+SWEEP_INTERVAL_S: Final = 60.0
+USER_MESSAGES_SHARE: Final = 1 / 16
+"""Of the cache: the most that one user's messages take."""
+
+
+class Searches:
+    def __init__(
+        self,
+        requests: ChatRequests,
+        scanner: Scanner,
+        embedder: Embedder | None = None,
+        admission: Admission | None = None,
+    ) -> None:
+        capacity = requests.config.search_cache
+        self._embedder = embedder
+        self.cache = ScopeCache(requests.service, scanner, capacity if embedder is None else 2 * capacity)
+        self.vectors = VectorCache(self.cache, capacity)
+        self.chats = MessageCache(self.cache, int(capacity * USER_MESSAGES_SHARE))
+        self.messages = MessageSearch(requests.service, scanner, self.vectors, self.chats)
+        self.words = WordCache(self.cache, self.messages, capacity, admission or Admission())
+
+    async def meaning_of(self, texts: list[str]) -> Meaning | None:
+        return None if self._embedder is None else await self._embedder.meaning_of(texts)
+
+    async def run(self) -> None:
+        """Free the memory of idle users, until cancelled."""
+        try:
+            while True:
+                await asyncio.sleep(SWEEP_INTERVAL_S)
+                self.cache.scopes.drop_idle()
+        finally:
+            self.cache.tasks.cancel()

@@ -1,0 +1,262 @@
+"""Begins a turn.
+
+No storage failure fails a chat client's turn: the model can answer without memory, and the client's next prompt has the message again.
+The completions endpoint refuses a turn for which that is uncertain.
+A backend sends its question only once, so that fails like any other write, and the SDKs retry it.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Final
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
+
+from agent.roleplay.chat.admission import Shed
+from agent.roleplay.chat.conversations.payloads import check_messages
+from agent.roleplay.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Search
+from agent.roleplay.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
+from agent.roleplay.chat.scoring.fingerprints import fingerprint
+from agent.roleplay.chat.transcripts import side_calls
+from agent.roleplay.chat.transcripts.closings import Purpose
+from agent.roleplay.chat.transcripts.messages import ASSISTANT
+from agent.roleplay.chat.transcripts.prompts import Prompt, read_prompt
+from agent.roleplay.chat.transcripts.wording import lines_of
+from agent.roleplay.chat.turns import api_keys, writer
+from agent.roleplay.chat.turns.calls import PersonaCalls
+from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, OpenReply, TurnRequest, TurnStart
+from agent.roleplay.chat.turns.recognition import Chat, Recognition
+from agent.runtime.api.errors import NO, ApiError
+
+PATIENCE_SHARE: Final = 0.4
+"""Of the request's timeout: how long it waits for its reads, and then for its writes."""
+INLINE_MESSAGES_MAX: Final = 500
+"""A longer prompt is read on a thread."""
+_IN_FLIGHT: Final[WeakValueDictionary[tuple[str, ...], asyncio.Lock]] = WeakValueDictionary()
+"""Copies of a request begin one after the other, so that the second finds the chat that the first has opened."""
+
+
+class _StorageError(Exception):
+    def __init__(self, reason: str) -> None:
+        self.reason = reason
+
+
+async def begin(calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> TurnStart:
+    """Begin a turn. Once it is stored, it waits for its context until the loop's time `recall_until`.
+
+    Raises ApiError for a bad request, a revoked token, or a `question` that could not be stored.
+    """
+    check_messages(request.messages)
+    turn = _Beginning(calls, request, recall_until)
+    try:
+        await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
+    except _StorageError as error:
+        if turn.start.reply is not None:
+            return replace(turn.start, shed=Shed.RECALL)
+        return replace(turn.start, unstored_reason=error.reason)
+    return turn.start
+
+
+async def turn_away(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
+    """Respond for an overloaded owner. A flood must not let a revoked token through to the model."""
+    if request.question is not None:
+        raise ApiError(429, OVERLOADED, "too many turns are waiting at the user's owner", NO)
+    if calls.has_token or request.api_key_issued_at is not None:
+        with suppress(_StorageError):
+            await _Beginning(calls, request).check_credentials()
+    reason = BACKGROUND if request.store == "never" else OVERLOADED
+    return TurnStart(unstored_reason=reason, shed=Shed.STORAGE)
+
+
+def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
+    """This also keeps out the scaffolding that no later request has exposed yet, as long as the client still sends it."""
+    lines = lines_of(passage.content)
+    if shown.isdisjoint(lines):
+        return passage
+    return replace(passage, content="\n".join(line for line in lines if line not in shown))
+
+
+class _Beginning:
+    def __init__(self, calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> None:
+        self.start = TurnStart(unstored_reason=BACKGROUND)
+        """What has been achieved so far."""
+        self._calls = calls
+        self._request = request
+        self._recall_until = recall_until
+
+    async def _patiently[T](self, work: Awaitable[T]) -> T:
+        try:
+            async with asyncio.timeout(self._calls.timeout_s * PATIENCE_SHARE):
+                return await work
+        except TimeoutError:
+            raise _StorageError("timeout") from None
+        except ApiError as error:
+            if error.status == 401:
+                raise
+            raise _StorageError(error.code) from None
+
+    async def _search(self, query: ContextQuery) -> Search:
+        """Begin the search, and check the token and the API key."""
+        await api_keys.refuse_revoked(self._calls, self._request.user, self._request.api_key_issued_at)
+        return await self._calls.search(query)
+
+    async def check_credentials(self) -> None:
+        await self._patiently(self._search(ContextQuery(self._request.user)))
+
+    async def _store_beside(self, recall: Coroutine[None, None, None], store: Callable[[], Awaitable[None]]) -> None:
+        """Recall and store at once where that is possible, so that other devices see the question early."""
+        recalling = asyncio.create_task(recall)
+        try:
+            await self._calls.before_writing(recalling)
+            await store()
+        except _StorageError:
+            await recalling  # the model still gets the context
+            raise
+        else:
+            await self._finish_recall(recalling)
+        finally:
+            if not recalling.cancel() and not recalling.cancelled():
+                recalling.exception()  # the write's failure is the one to report
+
+    async def _finish_recall(self, recalling: asyncio.Task[None]) -> None:
+        """Give up a late recall, or the caller would time out and leave the stored reply empty."""
+        if self.start.reply is not None and self._recall_until is not None and not recalling.done():
+            await asyncio.wait([recalling], timeout=self._recall_until - asyncio.get_running_loop().time())
+            if not recalling.done():
+                raise _StorageError("timeout")
+        await recalling
+
+    def _on_stored(self, conversation: str, reply: OpenReply) -> None:
+        self.start = replace(self.start, conversation=conversation, reply=reply, unstored_reason="")
+
+    # -- from a backend's question
+
+    async def from_question(self, question: str) -> None:
+        request = self._request
+        conversation = request.conversation or self._calls.new_conversation(request.user, request.story)
+        query = request.context_query(question[-CONTENT_LENGTH_MAX:], [], conversation)
+        search = await self._search(query)
+        question_id = self._calls.new_id("question")
+
+        async def recall() -> None:
+            context = await search.recall(query)
+            passages = [one for one in context.passages if one.id != question_id]  # an earlier attempt may have stored it
+            self.start = replace(self.start, context=replace(context, passages=passages))
+
+        try:
+            await self._store_beside(recall(), partial(self._store_question, conversation, question_id, question))
+        except ApiError as error:
+            if self.start.reply is None:
+                raise
+            raise _StorageError(error.code) from None  # only recall has failed
+
+    async def _store_question(self, conversation: str, question_id: str, question: str) -> None:
+        request = self._request
+        if request.store == "never":
+            return
+        if request.dry_run:
+            self.start = replace(self.start, conversation=conversation, unstored_reason="")
+            return
+        self._on_stored(conversation, await self._append(conversation, question_id, question))
+
+    async def _append(self, conversation: str, question_id: str, question: str) -> OpenReply:
+        request = self._request
+        message = ImportedMessage(question_id, request.user, time.time(), question)
+        reply = replace(writer.new_reply(self._calls, request, conversation, request.metadata), reply_to=message.id)
+        title = None if request.conversation else writer.title_of(question)
+        await self._calls.add_turn(MessageImport([message], request.user, title), reply)
+        return writer.opened(reply)
+
+    # -- from a client's prompt
+
+    async def from_prompt(self) -> None:
+        request = self._request
+        is_long = len(request.messages) > INLINE_MESSAGES_MAX
+        prompt = await asyncio.to_thread(read_prompt, request.messages) if is_long else read_prompt(request.messages)
+        if not prompt.messages:
+            await self.check_credentials()
+            return
+        key = (self._calls.persona, request.user, request.story, request.conversation, prompt.messages[-1].text)
+        lock = _IN_FLIGHT.setdefault(key, asyncio.Lock())
+        await self._patiently(lock.acquire())
+        try:
+            await self._align(prompt)
+        except _StorageError as error:
+            if error.reason != CAUSE_DELETED:
+                raise
+            await self._align(prompt)  # usually a failed request has just deleted its empty reply
+        finally:
+            lock.release()
+
+    async def _align(self, prompt: Prompt) -> None:
+        request = self._request
+        recognition = Recognition(self._calls, request, prompt)
+        chat, find_context = await self._patiently(self._recognize(prompt, recognition))
+        messages = chat.alignment.place.messages
+        is_trusted = bool(request.conversation) and not (request.keeps_history or request.may_be_task)
+        may_guess = request.store != "always" and not is_trusted
+        if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
+            return
+
+        async def recall() -> None:
+            context = await self._patiently(find_context())
+            self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
+
+        await self._store_beside(recall(), partial(self._store_prompt, prompt, recognition, chat, may_guess=may_guess))
+
+    async def _store_prompt(self, prompt: Prompt, recognition: Recognition, chat: Chat, *, may_guess: bool) -> None:
+        request = self._request
+        has_no_message = request.store != "always" and chat.alignment.purpose() is Purpose.TASK
+        if request.store == "never" or has_no_message or (may_guess and self._is_task(prompt, chat)):
+            await self._store_earlier_replies(recognition, chat)
+            return
+        if request.dry_run:
+            self.start = replace(self.start, conversation=chat.conversation, unstored_reason="")
+            return
+        chat_writer = writer.ChatWriter(self._calls, request, recognition, chat)
+        reply = await self._patiently(chat_writer.store())
+        self._on_stored(chat.conversation, reply)
+        self.start = replace(self.start, skipped=chat_writer.count_skipped())
+
+    def _is_task(self, prompt: Prompt, chat: Chat) -> bool:
+        place = chat.alignment.place
+        if self._request.may_be_task and not side_calls.is_first_message(place.messages[-1], place.history):
+            return True
+        return side_calls.is_reworking(place.messages, prompt.instruction, is_named=place.is_named)
+
+    async def _store_earlier_replies(self, recognition: Recognition, chat: Chat) -> None:
+        """A group's calls pass for tasks if their instruction is unknown, and many of them may follow each other."""
+        place = chat.alignment.place
+        is_confirmed = place.anchors and place.added and not place.abandoned and all(sent.role == ASSISTANT for sent in place.added)
+        if is_confirmed and not (chat.selections or self._request.dry_run or self._request.store == "never"):
+            await self._patiently(writer.ChatWriter(self._calls, self._request, recognition, chat).store_without_reply())
+
+    def _shown(self, prompt: Prompt) -> Prompt:
+        """The part that the model will see."""
+        return read_prompt(self._request.messages[self._request.dropped :]) if self._request.dropped else prompt
+
+    async def _recognize(self, prompt: Prompt, recognition: Recognition) -> tuple[Chat, Callable[[], Awaitable[Context]]]:
+        """Return the prompt's chat, and a function that recalls its context."""
+        request = self._request
+        fingerprints = list(map(fingerprint, self._shown(prompt).likely_texts()[-TRANSCRIPT_MESSAGES_MAX:]))
+        query = request.context_query(prompt.query(), fingerprints, request.conversation)
+        if request.remember != "chat":
+            search = await self._search(query)
+            return await recognition.find(search.chats), partial(search.recall, query)
+        search = await self._search(replace(query, bytes=0, remember=None))
+        chat = await recognition.find(search.chats)
+        return chat, partial(search.recall, replace(query, conversation=chat.conversation))
+
+    def _quotable(self, context: Context, prompt: Prompt, chat: Chat) -> Context:
+        """Without the passages that the prompt has, and those that the client has replaced, deleted or branched away from."""
+        request = self._request
+        shown_messages = self._shown(prompt).messages
+        unquotable = chat.alignment.unquotable_ids(len(prompt.messages) - len(shown_messages))
+        texts = (payload.get("content") for payload in request.messages[request.dropped :])
+        shown = set(lines_of("\n".join(text for text in texts if isinstance(text, str))))
+        passages = [one for one in context.passages if one.conversation != chat.conversation or one.id not in unquotable]
+        passages = [_without_shown_lines(one, shown) for one in passages if not chat.has_left(one)]
+        return Context(context.lore, context.memories, [one for one in passages if one.content])

@@ -1,1 +1,0 @@
-"""The HTTP/2 engine, imported on first use."""

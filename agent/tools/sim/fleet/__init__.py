@@ -1,5 +1,0 @@
-"""Simulates a large fleet with many users: `pilotfish simulate fleet`.
-
-Every request is an event. Costs come from measurements of a small real fleet. Placement, failure detection and scaling use the
-production code (`control`).
-"""

@@ -1,0 +1,11 @@
+"""The applications of the document store leave its tables to it. The import linter checks the other direction."""
+
+import re
+
+from tests.harness.agent import ROOT
+
+
+def test_applications_name_no_table():
+    files = [file for package in ("chat", "rooms", "scenes", "events") for file in (ROOT / "agent/roleplay" / package).rglob("*.py")]
+    assert files
+    assert [file.name for file in files if re.search(r"(FROM|INTO|UPDATE) [$@]", file.read_text())] == []

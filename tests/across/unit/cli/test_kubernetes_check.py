@@ -1,0 +1,208 @@
+"""The cluster check's rules, on pods from the real injector. tests/across/kubernetes/test_check.py runs it against an API server."""
+
+import base64
+import dataclasses
+import datetime
+import time
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from agent.cli.kubernetes_check.certificates import check_authority, check_serving_certificates
+from agent.cli.kubernetes_check.config_maps import check_config_maps
+from agent.cli.kubernetes_check.objects import Pods
+from agent.cli.kubernetes_check.pods import check_opt_outs, check_pods, follow_caller_lists
+from agent.cli.kubernetes_check.release import Release
+from agent.cli.kubernetes_check.scrapes import check_scrapes
+from agent.cli.kubernetes_check.services import check_services
+from agent.core.pod_environment import BASE_CONFIG_VARIABLE
+from agent.fleet.identity.authority import advance
+from agent.fleet.injector.certificates import issue
+from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
+from agent.fleet.injector.pod import PASS_ALL, inject
+from agent.fleet.injector.policy import Namespace
+from tests.harness.command import pilotfish
+
+DAY_S = 86_400
+AUTHORITY = advance(None, time.time(), 0, 365 * DAY_S, DAY_S)
+ISSUER = IssuerConfig(url="https://injector.pilotfish.svc:15444", secret="pilotfish/ca", trust_bundle=AUTHORITY.bundle())
+CONFIG = InjectorConfig(issuer=ISSUER, defaults=SidecarConfig(mtls="strict"))
+WORKLOAD = {"spec": {"template": {"spec": {"volumes": [{"secret": {"secretName": "tls"}}]}}}}
+RELEASE = Release("pilotfish", "injector", {"webhooks": []}, [WORKLOAD], CONFIG, (PASS_ALL, PASS_ALL))
+SHOP = Namespace("shop", {"pilotfish.io/inject": "enabled"})
+
+
+def pod(annotations=(), **own):
+    annotations = {f"pilotfish.io/{name.replace('_', '-')}": value for name, value in own.items()} | dict(annotations)
+    metadata = {"name": "web", "namespace": "shop", "labels": {"app": "web"}, "annotations": annotations}
+    container = {"name": "app", "image": "app", "ports": [{"name": "http", "containerPort": 8080}]}
+    manifest = {"kind": "Pod", "metadata": {**metadata, "creationTimestamp": "2020-01-01T00:00:00Z"}, "spec": {"containers": [container]}}
+    return inject(manifest, CONFIG).pod
+
+
+def service(annotations=None, **port):
+    ports = [{"name": "web", "port": 80, "targetPort": "http", "protocol": "TCP", **port}]
+    metadata = {"name": "web", "namespace": "shop", "labels": {"team": "a"}, "annotations": annotations}
+    return {"kind": "Service", "metadata": metadata, "spec": {"selector": {"app": "web"}, "ports": ports}}
+
+
+def monitor(kind="ServiceMonitor", namespace="shop", **spec):
+    endpoints = {"endpoints": [{"port": "web"}]} if kind == "ServiceMonitor" else {}
+    return {"kind": kind, "metadata": {"name": "web", "namespace": namespace}, "spec": {"selector": {}, **endpoints, **spec}}
+
+
+def summary(findings):
+    return [(one.check, one.grave) for one in findings]
+
+
+@pytest.mark.parametrize(
+    ("annotations", "port", "expected"),
+    [
+        ({}, {}, []),
+        ({"inject": "false"}, {}, [("service-without-mtls", False)]),
+        ({"exclude_inbound_ports": "8000-8099"}, {}, [("service-bypass", False)]),
+        ({}, {"protocol": "UDP"}, [("service-bypass", False)]),
+        ({}, {"nodePort": 30080}, [("service-outside-callers", False)]),
+        ({"mtls": "permissive"}, {"nodePort": 30080}, []),
+        ({"redirect": "none"}, {}, [("service-bypass", True)]),
+        ({"redirect": "none", "inbound_port": "8080"}, {}, [("service-bypass", True)]),
+        ({"redirect": "none", "inbound_port": "8080"}, {"targetPort": 15006}, []),
+    ],
+)
+def test_service_ports(annotations, port, expected):
+    assert summary(check_services([service(**port)], Pods([pod(**annotations)]), {"shop"})) == expected
+
+
+@pytest.mark.parametrize(("name", "value"), [("inject", "false"), ("mtls", "disabled")])
+def test_pod_that_has_opted_out_of_its_namespaces_mtls_is_named_once(name, value):
+    pods = Pods([pod(**{name: value})])
+    (found,) = check_opt_outs(pods, {"shop"}, ())
+    assert (found.check, found.grave, found.do) == ("plaintext-pod", False, f"Remove pilotfish.io/{name} from its pod template.")
+    assert not list(check_opt_outs(pods, (), ()))
+    assert not list(check_opt_outs(Pods([pod()]), {"shop"}, ()))
+    assert not list(check_opt_outs(pods, {"shop"}, {found.object}))
+    assert not list(check_services([service()], pods, {"shop"}, {found.object}))
+
+
+@pytest.mark.parametrize(
+    ("text", "gained"),
+    [
+        ("log: { level: debug }", "cluster, egress"),
+        ("egress: { unmatched: reject }", "cluster"),
+        ("", "cluster, egress"),
+        ("cluster: null", ""),
+        ("cluster: { name: own, plaintext: true }", ""),
+        ("cluster: [", ""),
+    ],
+)
+def test_pod_whose_config_map_will_be_merged_is_named(text, gained):
+    base = "cluster: { name: fleet, bind: '0.0.0.0:7946', plaintext: true }\n" + PASS_ALL
+    release = dataclasses.replace(RELEASE, agent_configs=(base, PASS_ALL))
+    kubectl = Mock(find=Mock(return_value={"data": {"pilotfish.yaml": text}}))
+    old = pod(config="own")
+    agent = Pods([old]).all[0].agent
+    agent["env"] = [variable for variable in agent["env"] if variable["name"] != BASE_CONFIG_VARIABLE]
+    found = list(check_config_maps(kubectl, release, Pods([old, pod(config="own"), pod()])))
+    assert [one.what.partition("also gets the chart's ")[2] for one in found] == ([gained] if gained else [])
+    assert all("`cluster: null`" in one.do and not one.grave for one in found)
+    kubectl.find.assert_called_once_with("configmap", "shop", "own")
+
+
+def test_only_a_namespace_with_mtls_must_serve_it():
+    assert not list(check_services([service()], Pods([pod(mtls="disabled")]), set()))
+    assert summary(check_services([service()], Pods([pod(mtls="disabled"), pod()]), set())) == [("service-without-mtls", True)]
+
+
+@pytest.mark.parametrize(
+    ("found", "is_refused"),
+    [
+        (monitor(), True),
+        (monitor(namespace="monitoring"), False),
+        (monitor(namespace="monitoring", namespaceSelector={"any": True}), True),
+        (monitor(namespace="monitoring", namespaceSelector={"matchNames": ["shop"]}), True),
+        (monitor(selector={"matchExpressions": [{"key": "team", "operator": "NotIn", "values": ["a"]}]}), False),
+        (monitor(selector={"matchExpressions": [{"key": "team", "operator": "Exists"}]}), True),
+        (monitor(endpoints=[{"targetPort": 8080}]), True),
+        (monitor(endpoints=[{"port": "other"}]), False),
+        (monitor("PodMonitor", podMetricsEndpoints=[{"port": "http"}]), True),
+        (monitor("PodMonitor", podMetricsEndpoints=[{"port": "pilotfish-http"}]), False),
+    ],
+)
+def test_monitors_that_reach_a_guarded_port_are_named(found, is_refused):
+    assert summary(check_scrapes([found], [], [service()], Pods([pod()]))) == [("scrape", True)] * is_refused
+    assert not list(check_scrapes([found], [], [service()], Pods([pod(exclude_inbound_ports="8080")])))
+    assert not list(check_scrapes([found], Pods([pod()]).all, [service()], Pods([pod()])))  # Prometheus has an agent
+
+
+def test_annotations_that_the_injector_did_not_redirect_are_named():
+    scraped = {"prometheus.io/scrape": "true", "prometheus.io/port": "8080"}
+    assert not list(check_scrapes([], [], [], Pods([pod(scraped)])))
+    (of_service,) = check_scrapes([], [], [service(scraped)], Pods([pod()]))
+    assert "`pilotfish.io/metrics: 8080/metrics`" in of_service.do
+    (with_tls,) = check_scrapes([], [], [], Pods([pod({**scraped, "prometheus.io/scheme": "https"})]))
+    assert "list 8080 in pilotfish.io/exclude-inbound-ports" in with_tls.do
+
+
+def test_later_caller_list_refuses_scrapes_and_needs_no_restart():
+    pods = Pods([pod(mtls="permissive")])
+    assert summary(check_scrapes([monitor()], [], [service()], pods)) == [("scrape", False)]
+    follow_caller_lists(RELEASE, {"shop": Namespace("shop", SHOP.labels, {"pilotfish.io/allow-callers": "/ns/shop/*"})}, pods)
+    assert summary(check_scrapes([monitor()], [], [service()], pods)) == [("scrape", True)]
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, []),
+        ({"log-level": "debug"}, [("outdated", False)]),
+        ({"mtls": "permissive"}, [("outdated", True)]),
+        ({"mtsl": "x"}, [("annotation", True)]),
+    ],
+)
+def test_pod_is_compared_with_a_new_one(change, expected):
+    running = pod()
+    running["metadata"]["annotations"] |= {f"pilotfish.io/{name}": value for name, value in change.items()}
+    assert summary(check_pods(RELEASE, {"shop": SHOP}, Pods([running]), time.time())) == expected
+
+
+def test_unready_agent_is_named():
+    running = {**pod(), "status": {"initContainerStatuses": [{"name": "pilotfish", "ready": False}]}}
+    assert summary(check_pods(RELEASE, {"shop": SHOP}, Pods([running]), time.time())) == [("agent-not-ready", True)]
+
+
+@pytest.mark.parametrize(("age_days", "expected"), [(61, []), (80, [("expiry", False)]), (91, [("expiry", True)])])
+def test_certificate_is_reported_once_its_renewal_is_overdue(age_days, expected):
+    certificate = issue(["injector"], datetime.datetime.now(datetime.UTC)).certificate
+    kubectl = Mock(run=Mock(return_value=base64.b64encode(certificate).decode()))
+    assert summary(check_serving_certificates(kubectl, RELEASE, time.time() + age_days * DAY_S)) == expected
+
+
+def secret(authority, created):
+    data = {"authority.json": base64.b64encode(msgspec.json.encode(authority)).decode()}
+    return Mock(find=Mock(return_value={"metadata": {"name": "ca", "creationTimestamp": f"{created}-01-01T00:00:00Z"}, "data": data}))
+
+
+def test_discarded_ca_is_told_from_a_rotated_or_restored_one():
+    now = time.time()
+    other, pods = advance(None, now, 0, 365 * DAY_S, DAY_S), Pods([pod()])
+    assert summary(check_authority(secret(other, 2021), RELEASE, pods, now)) == [("discarded-ca", True)]
+    assert not list(check_authority(secret(other, 2019), RELEASE, pods, now))
+    assert not list(check_authority(secret(AUTHORITY, 2021), RELEASE, pods, now))
+    assert summary(check_authority(secret(AUTHORITY, 2019), RELEASE, pods, now + 350 * DAY_S)) == [("expiry", False)]
+
+
+@pytest.mark.parametrize(("started", "expected"), [(2020, [("discarded-ca", True)]), (2022, [])])
+def test_pod_of_the_chart_that_started_before_the_ca_is_named(started, expected):
+    metadata = {"name": "data-0", "namespace": "pilotfish"}
+    spec = {"containers": [{"name": "data"}], "volumes": [{"projected": {"sources": [{"secret": {"name": "ca"}}]}}]}
+    status = {"containerStatuses": [{"name": "data", "state": {"running": {"startedAt": f"{started}-01-01T00:00:00Z"}}}]}
+    pods = Pods([{"metadata": metadata, "spec": spec, "status": status}])
+    assert summary(check_authority(secret(AUTHORITY, 2021), RELEASE, pods, time.time())) == expected
+
+
+def test_missing_kubectl_is_explained(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    done = pilotfish("check", "--kubernetes")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert done.stderr.startswith("pilotfish check: cannot run kubectl")

@@ -1,0 +1,317 @@
+"""The peer cache behind the tiers, and in their place when they are down or absent."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from agent.cache.objects.core import record as records
+from agent.cache.objects.core.config import NamespaceConfig
+from agent.cache.objects.core.record import Record
+from agent.cache.objects.core.store import name_of
+from agent.cache.objects.core.version import first
+from agent.cache.objects.interfaces import Refused
+from agent.cache.objects.peer_store import SCANNED_MAX, PeerObjectStore
+from agent.cache.objects.peers import PeerTier
+from agent.cache.objects.put_request import PutRequest
+from agent.cache.objects.service import ObjectService
+from agent.cache.peers.core.interfaces import NO_RESPONSE, Outcome
+from agent.cache.peers.core.leases import FOUND, LEASED, NOT_OWNER, OVER
+from agent.cache.redis.interfaces import ABSENT
+from tests.harness.objects.services import ObjectsRig
+
+Make = Callable[..., ObjectsRig]
+
+SPACES = {"n": NamespaceConfig(coherence="ttl"), "kept": NamespaceConfig(coherence="invalidate")}
+PLACE = name_of("n", b"k")
+
+
+class FakePeers:
+    """A scripted key owner that records its calls."""
+
+    def __init__(self) -> None:
+        self.has: dict[bytes, bytes] = {}
+        self.says = Outcome(LEASED, "home", token=7)
+        self.asked: list[bytes] = []
+        self.told: list[tuple[Any, ...]] = []
+
+    async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
+        self.asked.append(key)
+        return Outcome(FOUND, "home", self.has[key]) if key in self.has else self.says
+
+    async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
+        self.asked.append(key)
+        return Outcome(FOUND, "home", self.has[key]) if key in self.has else Outcome(0, "home")
+
+    async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
+        return await self.lookup_at_owner(space, key)
+
+    def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
+        self.told.append(("offer", outcome.token, key, records.decode(body).payload))
+
+    def offer_to_owner(self, space: str, key: bytes, body: bytes) -> None:
+        self.told.append(("tell", key, records.decode(body).payload))
+
+    def release(self, outcome: Outcome, space: str, key: bytes, *, unshared: bool) -> None:
+        self.told.append(("release", outcome.token, key))
+
+
+def with_peers(service: ObjectService) -> FakePeers:
+    fellows = FakePeers()
+    service.peers = PeerTier(fellows, 10_000)
+    return fellows
+
+
+def stored_object(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
+    now_ms = round(now_s * 1000)
+    return records.encode(Record(first("eu", stamp, "b.1"), payload, now_ms, now_ms + 60_000, now_ms + 60_000))
+
+
+class Owner(FakePeers):
+    """Sends comparisons to another agent, and optionally loses the responses."""
+
+    def __init__(self, service: ObjectService) -> None:
+        super().__init__()
+        self.store = PeerObjectStore(service)
+        self.loses_responses = False
+
+    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
+        kind, result = self.store.compare_and_set(key, body, [self.has[key]] if key in self.has else [])
+        return Outcome(NO_RESPONSE) if self.loses_responses else Outcome(kind, "home", result)
+
+
+def writer_and_owner(make: Make) -> tuple[ObjectsRig, ObjectService, Owner]:
+    rig = make(l2=False, l3=False)
+    owner = Owner(rig.agent("owner"))
+    rig.agent("a").peers = PeerTier(owner, 10_000)
+    return rig, rig.agent("a"), owner
+
+
+def test_a_new_owner_compares_with_the_former_owners_copy(make: Make) -> None:
+    rig, a, owner = writer_and_owner(make)
+    owner.has[PLACE] = stored_object(b"first", rig.now)
+    with pytest.raises(Refused) as refused:
+        rig.put(a, b"k", b"second", expect=ABSENT)
+    assert (refused.value.code, refused.value.current.payload) == ("compare_failed", b"first")
+
+
+def test_a_conditional_put_waits_for_a_handover_and_sees_the_former_owners_last_write(make: Make) -> None:
+    rig, a, owner = writer_and_owner(make)
+    compare = owner.compare_at_owner
+
+    async def hand_over(space: str, key: bytes, body: bytes) -> Outcome:
+        owner.has[PLACE], owner.compare_at_owner = stored_object(b"first", rig.now), compare
+        return Outcome(NOT_OWNER, "home")
+
+    owner.compare_at_owner = hand_over
+    with pytest.raises(Refused) as refused:
+        rig.put(a, b"k", b"second", expect=ABSENT)
+    assert (refused.value.code, refused.value.current.payload) == ("compare_failed", b"first")
+
+
+def test_a_conditional_put_ranks_above_a_deletion_whose_clock_was_ahead(make: Make) -> None:
+    rig, a, _ = writer_and_owner(make)
+    owner = rig.agent("owner")
+    rig.run(owner.delete(owner.open("n"), b"k"))
+    rig.now -= 2
+    rig.put(a, b"k", b"claimed", expect=ABSENT)
+    assert rig.get(owner, b"k") == ("l1", b"claimed")
+
+
+def test_a_repeated_comparison_succeeds_although_its_write_has_been_replaced(make: Make) -> None:
+    rig, a, peers = writer_and_owner(make)
+    owner, compare = rig.agent("owner"), peers.compare_at_owner
+
+    async def lose_response(space: str, key: bytes, body: bytes) -> Outcome:
+        await compare(space, key, body)
+        await owner.put(owner.open("n"), b"k", PutRequest(b"later"))
+        peers.compare_at_owner = compare
+        return Outcome(NO_RESPONSE)
+
+    peers.compare_at_owner = lose_response
+    rig.put(a, b"k", b"first", expect=ABSENT)
+    assert rig.get(owner, b"k") == ("l1", b"later")
+
+
+@pytest.mark.parametrize("change", ["delete", "purge", "shorter lifetime"])
+def test_a_witness_revives_no_value_that_has_ended(make: Make, change: str) -> None:
+    rig, a, peers = writer_and_owner(make)
+    owner = rig.agent("owner")
+    now_ms = round(rig.now * 1000)
+    peers.has[PLACE] = records.encode(Record(first("eu", 1 << 40, "b.1"), b"old", now_ms, now_ms + 86_400_000, now_ms + 86_400_000))
+    assert peers.store.take(PLACE, peers.has[PLACE], 0.0)
+    if change == "purge":
+        rig.run(owner.purge(owner.open("n")))
+    elif change == "delete":
+        peers.store.take(PLACE, records.encode(records.tombstone(first("eu", 2 << 40, "b.1"), now_ms, 600_000)), 0.0)
+    else:
+        peers.store.take(PLACE, stored_object(b"brief", rig.now, 2 << 40), 0.0)
+    rig.now += 3600
+    owner.store.sweep(rig.now)
+    rig.put(a, b"k", b"claimed", expect=ABSENT)
+    assert rig.get(owner, b"k") == ("l1", b"claimed")
+
+
+def test_a_copy_that_may_have_missed_an_invalidation_is_not_handed_over(make: Make) -> None:
+    rig = make(l2=False, l3=False)
+    a = rig.agent("a")
+    rig.put(a, b"k", b"v", stale_s=60)
+    assert PeerObjectStore(a).record_of(PLACE) is not None
+    a.open("n").items[b"k"].fresh_until = 0.0
+    assert PeerObjectStore(a).record_of(PLACE) is None
+
+
+def test_objects_that_redis_stores_are_not_handed_over(make: Make) -> None:
+    rig = make(l3=False, namespaces={**SPACES, "own": NamespaceConfig(tiers=())})
+    a = rig.agent("a")
+    for namespace in ("n", "own"):
+        rig.put(a, b"k", b"v", namespace)
+    assert PeerObjectStore(a).record_keys() == [name_of("own", b"k")]
+
+
+def test_a_retried_conditional_put_recognizes_its_own_write(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.cache.objects.peer_comparison.OWNER_WAIT_S", 0.0)
+    rig, a, owner = writer_and_owner(make)
+    request = PutRequest(b"ours", expect=ABSENT)
+    owner.loses_responses = True
+    with pytest.raises(Refused, match="outcome is unknown"):
+        rig.run(a.put(a.open("n"), b"k", request))
+    owner.loses_responses = False
+    assert rig.run(a.put(a.open("n"), b"k", request)).version == request.tried[0]
+
+
+def test_owner_serves_reads_and_writes_without_tiers(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    fellows = with_peers(a)
+    fellows.has[PLACE] = stored_object(b"theirs", rig.now)
+    answer = rig.run(a.get(a.open("n"), b"k"))
+    assert (answer.layer, answer.record.payload) == ("peer", b"theirs")
+    assert rig.run(a.get(a.open("n"), b"k")).layer == "l1"
+    rig.run(a.put(a.open("n"), b"x", PutRequest(b"ours")))
+    assert fellows.told == [("tell", name_of("n", b"x"), b"ours")]
+
+
+def test_owner_leases_one_load_and_stores_the_result(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    part, fellows = a.open("n"), with_peers(a)
+    leased = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
+    assert leased.layer == "miss" and leased.token
+    rig.run(a.put(part, b"k", PutRequest(b"loaded", token=leased.token)))
+    assert fellows.told == [("offer", 7, PLACE, b"loaded")]
+    leased = rig.run(a.get_or_lease(part, b"other", 10.0, 0.0))
+    rig.run(a.release(part, b"other", leased.token))
+    assert fellows.told[1:] == [("release", 7, name_of("n", b"other"))]
+
+
+def test_agent_waits_for_a_remote_load_or_falls_back_locally(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    part, fellows = a.open("n"), with_peers(a)
+    fellows.says = Outcome(OVER, "home")
+    waiting = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
+    assert (waiting.token, waiting.left_ms > 0) == (0, True)
+    fellows.says = Outcome(NO_RESPONSE)
+    leased = rig.run(a.get_or_lease(part, b"k", 10.0, 0.0))
+    assert leased.token and "peer timeout" in leased.degraded
+
+
+def test_with_a_tier_peers_serve_only_untracked_reads(make: Make) -> None:
+    rig = make(l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    fellows = with_peers(a)
+    for space in ("n", "kept"):
+        fellows.has[name_of(space, b"k")] = stored_object(b"theirs", rig.now)
+    assert rig.run(a.get(a.open("n"), b"k")).layer == "peer"
+    assert rig.run(a.get(a.open("kept"), b"k")).layer == "miss"
+    rig.run(a.put(a.open("n"), b"x", PutRequest(b"ours")))
+    assert fellows.told == []
+
+
+def test_tier_lease_falls_back_to_the_owner_lease(make: Make) -> None:
+    rig = make(l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    part, fellows = a.open("n"), with_peers(a)
+    fellows.says = Outcome(OVER, "home")
+    assert rig.run(a.get_or_lease(part, b"k", 10.0, 0.0)).token, "the tier gave it"
+    rig.l2["eu"].failing = "gone"
+    assert not rig.run(a.get_or_lease(part, b"other", 10.0, 0.0)).token, "the home says that another loads it"
+    fellows.says = Outcome(LEASED, "home", token=9)
+    leased = rig.run(a.get_or_lease(part, b"third", 10.0, 0.0))
+    rig.l2["eu"].failing = None
+    rig.run(a.put(part, b"third", PutRequest(b"loaded", token=leased.token)))
+    assert fellows.told == [("offer", 9, name_of("n", b"third"), b"loaded")]
+
+
+def test_peer_store_serves_fresh_and_accepts_newer(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    shelf, part = PeerObjectStore(a), a.open("n")
+    assert shelf.lookup(PLACE) is None and shelf.lookup(name_of("nobody's", b"k")) is None
+    assert shelf.take(PLACE, stored_object(b"theirs", rig.now), 0.0)
+    found = shelf.lookup(PLACE)
+    assert found is not None and records.decode(found).payload == b"theirs"
+    rig.run(a.put(part, b"k", PutRequest(b"ours")))
+    shelf.take(PLACE, stored_object(b"older", rig.now), 0.0)
+    assert records.decode(shelf.lookup(PLACE) or b"").payload == b"ours"
+    rig.run(a.purge(part))
+    assert not shelf.take(PLACE, stored_object(b"from before the purge", rig.now), 0.0)
+    assert not shelf.take(PLACE, b"no record", 0.0)
+    assert not shelf.take(b"\xff\0k", stored_object(b"no name", rig.now), 0.0)
+
+
+def test_the_hottest_come_first_a_page_at_a_time(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    part = a.open("n")
+    for number, reads in enumerate((2, 9, 5, 0)):
+        rig.run(a.put(part, b"%d" % number, PutRequest(b"v")))
+        for _ in range(reads):
+            rig.run(a.get(part, b"%d" % number))
+    page, following = PeerObjectStore(a).hottest(b"", 1_000_000, 2)
+    assert [key for key, _ in page] == [name_of("n", b"1"), name_of("n", b"2")]
+    rest, end = PeerObjectStore(a).hottest(following, 1_000_000, 2)
+    assert ([key for key, _ in rest], end) == ([name_of("n", b"0")], b"")
+
+
+def test_reads_and_writes_between_pages_skip_nothing(make):
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    service = rig.agent("a")
+    part, store = service.open("n"), PeerObjectStore(service)
+    for key, reads in ((b"hot", 9), (b"rising", 5), (b"rewritten", 2)):
+        rig.run(service.put(part, key, PutRequest(key)))
+        for _ in range(reads):
+            rig.run(service.get(part, key))
+    page, cursor = store.hottest(b"", 1_000_000, 1)
+    for _ in range(50):
+        rig.run(service.get(part, b"rising"))
+    rig.run(service.put(part, b"rewritten", PutRequest(b"new")))
+    page += store.hottest(cursor, 1_000_000, 10)[0]
+    assert [records.decode(data).payload for _, data in page] == [b"hot", b"rising", b"new"]
+
+
+def test_hottest_objects_are_found_regardless_of_age(make: Make) -> None:
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    a = rig.agent("a")
+    part = a.open("n")
+    names = [b"first", *(b"%d" % number for number in range(SCANNED_MAX + 10)), b"last"]
+    for name in names:
+        rig.run(a.put(part, name, PutRequest(b"v")))
+    for name in (b"first", b"last") * 3:
+        rig.run(a.get(part, name))
+    page, _ = PeerObjectStore(a).hottest(b"", 1_000_000, 10)
+    assert {key for key, _ in page} == {name_of("n", b"first"), name_of("n", b"last")}
+
+
+def test_peer_lookup_does_not_count_as_a_local_read(make: Make) -> None:
+    """It would be counted twice, and refreshes would keep hot objects hot."""
+    rig = make(l2=False, l3=False, namespaces=SPACES)
+    service = rig.agent()
+    seen: list[str] = []
+    service.observers.append(lambda namespace, key, layer, size, cost_ms: seen.append(layer))
+    rig.put(service, b"k", b"v")
+    assert PeerObjectStore(service).lookup(PLACE) is not None
+    assert seen == []
+    assert rig.get(service, b"k") == ("l1", b"v")
+    assert seen == ["l1"]

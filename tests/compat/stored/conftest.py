@@ -1,8 +1,0 @@
-import pytest
-
-from tests.compat.stored.fixtures import SavedRelease
-
-
-@pytest.fixture
-def saved(request, tmp_path):
-    return SavedRelease(request.param, tmp_path)

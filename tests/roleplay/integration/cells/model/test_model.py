@@ -1,0 +1,20 @@
+"""Moves, restores and erasures in any order leave each text in its owner's cell. `RESTORE_SEEDS=7,8` selects other runs."""
+
+import os
+
+import pytest
+
+pytest.register_assert_rewrite("tests.documents.integration.restores.scenario", "tests.roleplay.integration.cells.model.scenario")
+
+from tests.roleplay.integration.cells.model.deployment import ThreeCells  # noqa: E402
+from tests.roleplay.integration.cells.model.scenario import CellScenario  # noqa: E402
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+@pytest.mark.parametrize("seed", os.environ.get("RESTORE_SEEDS", "1").split(","))
+def test_exactly_the_expected_data_survives_in_its_owners_cell(tmp_path, engine, seed):
+    with ThreeCells(tmp_path, engine) as deployment:
+        CellScenario(deployment, seed).run(CellScenario.DISASTERS)

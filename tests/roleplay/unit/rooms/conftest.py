@@ -1,0 +1,14 @@
+import asyncio
+
+import pytest
+
+from tests.roleplay.unit.rooms.rig import Agent, DelayedExecutorLoop
+
+
+@pytest.fixture
+def agent(monkeypatch):
+    with asyncio.Runner(loop_factory=DelayedExecutorLoop) as runner:
+        agent = Agent(runner.get_loop())
+        for module in ("api", "clock", "connection", "management", "saver"):
+            monkeypatch.setattr(f"agent.rooms.{module}.time", agent)
+        yield agent

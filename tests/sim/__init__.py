@@ -1,1 +1,0 @@
-"""Cores in simulated time: the promises that hold whatever befalls."""
