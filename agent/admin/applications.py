@@ -8,7 +8,8 @@ from aiohttp import web
 from agent.admin.api import error_response
 from agent.admin.responses import LoadTaken, PurgeAcks, Purged
 from agent.core.units import quantity
-from agent.framework.context import AgentContext, LoadReport
+from agent.framework.context import AgentContext
+from agent.proxy.agent_state import LoadReport
 from agent.proxy.cache.purging import KINDS, purge, subject
 from agent.runtime.bodies import read_json
 

@@ -2,7 +2,7 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from agent.core.statuses import CacheStatus
+from agent.cache.statuses import CacheStatus
 from agent.core.units import Count
 from agent.framework.context import ReloadStatus
 from agent.framework.memory_pressure import MemoryUsage

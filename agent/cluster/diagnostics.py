@@ -4,7 +4,7 @@ from math import inf
 from typing import Final
 
 from agent.cluster.state import ClusterState
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 
 CLAIMED_S: Final = 60.0

@@ -11,10 +11,9 @@ from msgspec import Struct
 from agent import __version__
 from agent.cluster.discovery import parse_place
 from agent.cluster.swim.errors import WireError
-from agent.cluster.swim.messages import Place
 from agent.cluster.swim.serf import decode_tags, encode_tags
 from agent.core import releases
-from agent.core.host_port import host_of, port_of
+from agent.core.host_port import Place, host_of, port_of
 
 GOSSIP_VERSION: Final = "1"
 """Version of our user messages. Members without one, such as Serf agents, take part only in membership."""

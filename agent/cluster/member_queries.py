@@ -8,9 +8,10 @@ from agent.cluster.gossip.facts import HotKeys, HotObjects, Load
 from agent.cluster.state import ClusterState
 from agent.cluster.swim.io import Remove
 from agent.cluster.swim.members import place_of
-from agent.cluster.swim.messages import DEAD, Place
+from agent.cluster.swim.messages import DEAD
 from agent.cluster.swim.serf import leave_intent
 from agent.cluster.wan_rpc import decode_json
+from agent.core.host_port import Place
 
 PING_WAIT_S: Final = 2.0
 

@@ -10,8 +10,8 @@ import time
 from collections import deque
 from typing import Final
 
-from agent.cluster.swim.messages import Place
 from agent.cluster.transport import Connection, Receiver, Stream, Transport
+from agent.core.host_port import Place
 
 WINDOW_S: Final = 0.05
 BUSY_S: Final = 0.015

@@ -3,7 +3,7 @@
 from agent.cluster.config import ClusterConfig
 from agent.cluster.discovery import Source
 from agent.cluster.discovery.sources import AddressFile, DnsHost, StaticSeeds
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 
 
 def sources(config: ClusterConfig, name: str, own: Place) -> list[Source]:

@@ -3,9 +3,9 @@
 from typing import Final
 
 from agent.cluster.gossip.facts import ABSENT, CLIENT, LEADER, LEARNER, VOTER, MemberInfo
-from agent.cluster.swim.messages import Place
 from agent.consensus.directory import ObservedMember, groups_of, leader_of
 from agent.consensus.group_state import GroupState
+from agent.core.host_port import Place
 
 WANTS: Final = {"voter": VOTER, "learner": LEARNER, "client": CLIENT}
 CONNECTIONS_MAX: Final = 128

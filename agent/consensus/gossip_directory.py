@@ -8,8 +8,9 @@ from agent import __version__
 from agent.cluster.gossip.facts import CoordinatorEndpoint, MemberInfo, RegionEndpoint, RegionEndpoints, encode
 from agent.cluster.node import ClusterNode
 from agent.cluster.region_endpoints import EndpointsByRegion, place_in
-from agent.cluster.swim.messages import DEAD, STATE_NAMES, Place
+from agent.cluster.swim.messages import DEAD, STATE_NAMES
 from agent.consensus.directory import ObservedMember
+from agent.core.host_port import Place
 
 
 class GossipDirectory:

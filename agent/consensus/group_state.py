@@ -5,7 +5,6 @@ from random import Random, SystemRandom
 from typing import TYPE_CHECKING
 
 from agent.cluster.gossip.facts import LEADER, VOTER, GroupHealth
-from agent.cluster.swim.messages import Place
 from agent.consensus import messages
 from agent.consensus.config import ConsensusConfig
 from agent.consensus.detours import Detours
@@ -18,6 +17,7 @@ from agent.consensus.messaging import Messenger
 from agent.consensus.modes.core import messages as wire
 from agent.consensus.modes.core.epoch import BYZANTINE
 from agent.consensus.replica_link import ReplicaLink
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import Frame

@@ -11,7 +11,6 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from agent.cluster.gossip.facts import MEMBER_ROLES
-from agent.cluster.swim.messages import Place
 from agent.consensus import messages, report
 from agent.consensus.admin_commands import AdminCommands
 from agent.consensus.advertiser import Advertiser
@@ -37,6 +36,7 @@ from agent.consensus.replica_link import Demand
 from agent.consensus.status import GroupStatus
 from agent.consensus.wal.core.errors import WalCorrupt
 from agent.consensus.wal.folder import WalInUse
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from agent.runtime.ticks import until_tick
 

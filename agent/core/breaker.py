@@ -2,8 +2,8 @@
 
 from typing import Final
 
+from agent.core.breaker_config import Breaker
 from agent.core.statuses import BreakerState
-from agent.proxy.routing.config import Breaker
 
 CLOSED: Final = 0
 OPEN: Final = 1

@@ -1,5 +1,8 @@
 """Splits and joins ``host:port`` and ``[IPv6]:port``. `agent.proxy.addresses` validates configured addresses on top of this."""
 
+Place = tuple[str, int]
+"""A socket address: the IP address as text, and the port."""
+
 _WILDCARDS = ("0.0.0.0", "::")
 
 

@@ -2,7 +2,6 @@
 
 from typing import Literal, NotRequired, TypedDict
 
-from agent.cache.objects.core.config import DataType
 from agent.core.units import Count
 
 BreakerState = Literal["closed", "open", "half-open"]
@@ -53,36 +52,6 @@ class UpstreamSummary(TypedDict):
 
 class UpstreamStatus(UpstreamSummary):
     endpoints: list[EndpointStatus]
-
-
-class CacheCounts(TypedDict):
-    entries: Count
-    bytes: Count
-    inserts: Count
-    evictions: Count
-    purged: Count
-    rejected: Count
-
-
-class CacheTotals(TypedDict):
-    policy: str
-    size_bytes: Count
-    used_bytes: Count
-    entries: Count
-
-
-class CacheStatus(CacheTotals):
-    filling_bytes: Count
-    services: dict[str, CacheCounts]
-
-
-class NamespaceStatus(CacheCounts):
-    data_type: DataType
-    quota_bytes: Count
-
-
-class ObjectStoreStatus(CacheTotals):
-    namespaces: dict[str, NamespaceStatus]
 
 
 class PeerLinkStatus(TypedDict):

@@ -17,6 +17,8 @@ from agent.fleet.discovery.messages import DeclaredShards
 from agent.framework.config import Settings
 from agent.framework.memory_pressure import MemoryPressure
 from agent.framework.spec import FeatureSpec, ServiceKey
+from agent.proxy.addresses import parse_address
+from agent.proxy.agent_state import LoadReport
 from agent.proxy.datapath import DataPath
 from agent.proxy.listener_context import ListenerContext
 from agent.proxy.plugins.host import PluginHost
@@ -39,16 +41,6 @@ if TYPE_CHECKING:
 
 
 RELOAD_RESULTS: Final = ("ok", "unchanged", "refused", "invalid", "failed")
-
-
-class LoadReport(NamedTuple):
-    """The body of `POST /load`. A value is None if the application omitted it."""
-
-    ai: float | None
-    in_flight: int | None
-    queue: int | None
-    metrics: dict[str, float]
-    ttl_s: float
 
 
 class DeclaredObjectives(NamedTuple):
@@ -162,6 +154,13 @@ class AgentContext(ABC):
     def random(self) -> float:
         """A random number in [0, 1)."""
         return self.path.random_u32() / 4_294_967_296.0
+
+    def application_ports(self) -> set[int]:
+        """The TCP ports that the local application listens on."""
+        settings = self.settings
+        listeners = settings.application.endpoints if settings.application is not None else settings.announce
+        addresses = (parse_address(one if isinstance(one, str) else one.address) for one in listeners)
+        return {address[1] for address in addresses if address}
 
     def route_table(self, services: Mapping[str, Service]) -> RouteTable:
         """The routes of these services and of the discovered ones."""

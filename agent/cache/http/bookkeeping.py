@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from agent.cache.eviction.base import Node
-from agent.core.statuses import CacheCounts
+from agent.cache.statuses import CacheCounts
 
 
 class PartStats:

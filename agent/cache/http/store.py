@@ -12,8 +12,8 @@ from agent.cache.http.entry import Entry
 from agent.cache.http.partial_content import part_key
 from agent.cache.http.purge_watermarks import PurgeWatermarks
 from agent.cache.http.vary import variant_of
+from agent.cache.statuses import CacheStatus
 from agent.core.http.head import RequestHead
-from agent.core.statuses import CacheStatus
 
 VARIANTS_MAX: Final = 64
 """Maximum variants per key. Responses that vary more, as on Cookie or User-Agent, are not worth the space."""

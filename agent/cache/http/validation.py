@@ -7,6 +7,7 @@ from agent.cache.http.entry import Entry
 from agent.cache.http.storability import decide_storage, make_entry
 from agent.core.http import fields as f
 from agent.core.http.dates import parse_http_date
+from agent.core.http.etags import is_etag_listed
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead, ResponseHead
 
@@ -125,30 +126,6 @@ def _modified_since(entry: Entry, value: bytes) -> bool | None:
         # RFC 9111 section 4.3.2: without Last-Modified, Date (or the time of receipt) stands in.
         modified = date if date is not None else int(entry.stored_at)
     return modified > since
-
-
-def is_etag_listed(value: bytes, etag: bytes, *, weak: bool) -> bool:
-    if not etag or (not weak and etag.startswith(b"W/")):
-        return False
-    wanted = _opaque(etag)
-    at = 0
-    while at < len(value):
-        start = value.find(b'"', at)
-        if start < 0:
-            break
-        end = value.find(b'"', start + 1)
-        if end < 0:
-            break
-        is_weak = value[max(start - 2, 0) : start] == b"W/"
-        if value[start : end + 1] == wanted and (weak or not is_weak):
-            return True
-        at = end + 1
-    # Unquoted tags are invalid but occur in practice, so compare them literally.
-    return b'"' not in value and wanted in [member.strip() for member in value.split(b",")]
-
-
-def _opaque(etag: bytes) -> bytes:
-    return etag[2:] if etag.startswith(b"W/") else etag
 
 
 def not_modified_fields(entry: Entry) -> list[Field]:

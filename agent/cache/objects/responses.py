@@ -4,8 +4,8 @@ from typing import Annotated, Final, NotRequired, TypedDict
 
 from agent.cache.objects.core.record import JSON, MSGPACK
 from agent.cache.objects.interfaces import L1, L2, L3, LAYERS, PEER
+from agent.cache.statuses import ObjectStoreStatus
 from agent.core.schema import choice
-from agent.core.statuses import ObjectStoreStatus
 from agent.core.units import Count
 from agent.runtime.api.errors import ErrorBody
 from agent.runtime.api.json_bytes import KeyFields, ValueFields

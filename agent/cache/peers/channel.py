@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from agent.cache.peers.core.leases import LEASED, WAIT
 from agent.cache.peers.core.messages import FILL, RELEASE, PeerRequest, PeerResponse, Unreadable, decode, encode
-from agent.cluster.swim.messages import Place
 from agent.core.breaker import CircuitBreaker
-from agent.proxy.routing.config import Breaker
+from agent.core.breaker_config import Breaker
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame

@@ -30,7 +30,7 @@ from agent.cache.peers.core.ring import Ring
 from agent.cache.peers.owner import CacheSpace, KeyOwner, Reply
 from agent.cache.peers.stats import PeerCacheStats
 from agent.cluster.gossip.facts import CacheSharing, encode
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
 

@@ -8,9 +8,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-from agent.cluster.swim.messages import Place
 from agent.core.backoff import exponential_delay_s
-from agent.core.host_port import split_optional_port
+from agent.core.host_port import Place, split_optional_port
 from agent.runtime.log import Logger
 
 PLACES_MAX: Final = 4096

@@ -9,7 +9,7 @@ from typing import Final
 
 from agent.cluster.discovery import BACKOFF_MAX_S, backoff_s
 from agent.cluster.swim.io import JoinEnded
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.ticks import IDLE_TICK_S, until_tick
 
 TICK_S: Final = 0.25

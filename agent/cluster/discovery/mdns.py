@@ -7,7 +7,7 @@ from zeroconf import IPVersion, ServiceStateChange, Zeroconf
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
 from agent.cluster.discovery import PLACES_MAX, ordered
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.task_set import TaskSet
 
 SERVICE_TYPE: Final = "_pilotfish._tcp.local."

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from agent.cluster.discovery import ordered, parse_place
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 
 RESOLVE_INTERVAL_S: Final = 30.0
 RESOLVE_TIMEOUT_S: Final = 8.0

@@ -6,7 +6,7 @@ from dns.rdtypes.IN.SRV import SRV
 
 from agent.cluster.discovery import ordered
 from agent.cluster.discovery.sources import RESOLVE_INTERVAL_S, resolve_each
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 
 
 class DnsSrv:

@@ -10,8 +10,9 @@ from agent.cluster.swim.broadcasts import Broadcasts
 from agent.cluster.swim.config import SwimConfig
 from agent.cluster.swim.io import Effect, MemberEvent, OpenStream, SendPacket
 from agent.cluster.swim.members import Member, Members
-from agent.cluster.swim.messages import Message, NodeState, Place
+from agent.cluster.swim.messages import Message, NodeState
 from agent.cluster.swim.sizes import PACKED_BYTES, size_of
+from agent.core.host_port import Place
 
 SUSPICION: Final = 0
 QUIET: Final = 1

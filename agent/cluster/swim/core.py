@@ -42,7 +42,6 @@ from agent.cluster.swim.messages import (
     Nack,
     NodeState,
     Ping,
-    Place,
     PushPull,
     Suspect,
     User,
@@ -51,6 +50,7 @@ from agent.cluster.swim.probe import Prober
 from agent.cluster.swim.pushpull import Exchange
 from agent.cluster.swim.rules import Rules
 from agent.cluster.swim.sizes import PACKED_BYTES, size_of
+from agent.core.host_port import Place
 
 ROUNDING_S: Final = 1e-6
 

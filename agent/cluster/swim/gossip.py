@@ -4,8 +4,9 @@ from math import inf
 
 from agent.cluster.swim.context import SwimContext
 from agent.cluster.swim.io import SendPacket
-from agent.cluster.swim.messages import Dead, Ping, Place
+from agent.cluster.swim.messages import Dead, Ping
 from agent.cluster.swim.pushpull import Exchange
+from agent.core.host_port import Place
 
 
 class Gossip:

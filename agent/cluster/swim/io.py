@@ -6,7 +6,8 @@ request and at most one response (in memberlist: push/pull, the fallback ping an
 
 from msgspec import Struct
 
-from agent.cluster.swim.messages import Message, NodeState, Place
+from agent.cluster.swim.messages import Message, NodeState
+from agent.core.host_port import Place
 
 
 class Wake(Struct, frozen=True, gc=False):

@@ -5,8 +5,9 @@ from ipaddress import IPv6Address
 
 from msgspec import structs
 
-from agent.cluster.swim.messages import ALIVE, DEAD, SUSPECT, NodeState, Place
+from agent.cluster.swim.messages import ALIVE, DEAD, SUSPECT, NodeState
 from agent.cluster.swim.suspicion import Suspicion
+from agent.core.host_port import Place
 
 
 def place_of(address: bytes, port: int) -> Place:

@@ -13,9 +13,6 @@ Versions = tuple[int, int, int, int, int, int]
 VERSIONS: Final[Versions] = (1, 5, 2, 2, 5, 5)
 """The versions of memberlist 0.5, with Serf 0.9 as delegate. A member is rejected if its ranges exclude the others' versions."""
 
-Place = tuple[str, int]
-"""(IP address as text, port)."""
-
 ALIVE: Final = 0
 SUSPECT: Final = 1
 DEAD: Final = 2

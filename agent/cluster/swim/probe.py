@@ -10,8 +10,9 @@ from agent.cluster.swim.context import NACK, RELAY, SwimContext
 from agent.cluster.swim.datagram_loss import DatagramLoss
 from agent.cluster.swim.io import SendPacket
 from agent.cluster.swim.members import Member, place_of
-from agent.cluster.swim.messages import SUSPECT, Ack, IndirectPing, Nack, Ping, Place, Suspect
+from agent.cluster.swim.messages import SUSPECT, Ack, IndirectPing, Nack, Ping, Suspect
 from agent.cluster.swim.rules import Rules
+from agent.core.host_port import Place
 
 NACK_SHARE: Final = 0.8
 """Fraction of the probe timeout after which a relay sends a nack, so that it arrives before the prober gives up (Lifeguard)."""

@@ -6,8 +6,9 @@ from typing import Final
 
 from agent.cluster.swim.context import SwimContext
 from agent.cluster.swim.io import JoinEnded, MergeState, StreamReply
-from agent.cluster.swim.messages import Error, Message, Place, PushPull
+from agent.cluster.swim.messages import Error, Message, PushPull
 from agent.cluster.swim.rules import Rules
+from agent.core.host_port import Place
 
 SCALE_FROM: Final = 32
 """Cluster size above which the interval grows (memberlist's pushPullScaleThreshold)."""

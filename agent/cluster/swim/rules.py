@@ -10,8 +10,9 @@ from msgspec import structs
 
 from agent.cluster.swim.context import QUIET, REAP, SUSPICION, SwimContext
 from agent.cluster.swim.members import Member, place_of
-from agent.cluster.swim.messages import ALIVE, DEAD, LEFT, SUSPECT, Alive, Dead, NodeState, Place, Suspect
+from agent.cluster.swim.messages import ALIVE, DEAD, LEFT, SUSPECT, Alive, Dead, NodeState, Suspect
 from agent.cluster.swim.suspicion import Suspicion
+from agent.core.host_port import Place
 
 INCARNATION_MAX: Final = 0xFFFFFFFF - 1
 """memberlist uses 32 bits. An accusation at the maximum could never be refuted, so it is ignored."""

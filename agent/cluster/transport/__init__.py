@@ -6,7 +6,7 @@ the tests' in-memory implementation.
 
 from typing import Protocol
 
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 
 
 class Stream(Protocol):

@@ -18,12 +18,13 @@ from typing import Final, Protocol
 from agent.cluster.swim.envelope import Envelope
 from agent.cluster.swim.errors import WireError
 from agent.cluster.swim.io import Broadcast, Effect, Input, Join, OpenStream, PacketIn, SendPacket, StreamReply, Wake
-from agent.cluster.swim.messages import Foreign, Place
+from agent.cluster.swim.messages import Foreign
 from agent.cluster.swim.serf import Relay
 from agent.cluster.swim.wire import decode_packet, pack
 from agent.cluster.transport import Connection, Transport
 from agent.cluster.transport.link_stats import LinkStats
 from agent.cluster.transport.streams import StreamBounds, Streams
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 
 TIMER_SLACK_S: Final = 0.001

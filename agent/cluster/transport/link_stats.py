@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 
 LOG_INTERVAL_S: Final = 10.0

@@ -6,8 +6,8 @@ import socket
 import ssl
 from typing import TYPE_CHECKING, Any, Final
 
-from agent.cluster.swim.messages import Place
 from agent.cluster.transport import Receiver
+from agent.core.host_port import Place
 
 if TYPE_CHECKING:
     from agent.runtime.tls.mutual import MutualTls

@@ -10,10 +10,11 @@ from msgspec import Struct
 from agent.cluster.swim.envelope import Envelope
 from agent.cluster.swim.errors import WireError
 from agent.cluster.swim.io import Input, OpenStream, StreamAnswer, StreamFailed, StreamReply, StreamRequest
-from agent.cluster.swim.messages import Foreign, Message, Place
+from agent.cluster.swim.messages import Foreign, Message
 from agent.cluster.swim.stream import StreamReader, encode_slices
 from agent.cluster.transport import Connection, Stream, Transport
 from agent.cluster.transport.link_stats import LinkStats
+from agent.core.host_port import Place
 from agent.runtime.task_set import TaskSet
 
 CLOSED: Final = "closed without an answer"

@@ -12,7 +12,6 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
 from agent.cluster.gossip.facts import RegionEndpoint
-from agent.cluster.swim.messages import Place
 from agent.consensus.forwarder import Done
 from agent.consensus.hierarchy import messages, report
 from agent.consensus.hierarchy.admin_commands import RegionCommands
@@ -36,6 +35,7 @@ from agent.consensus.reader import Consistency
 from agent.consensus.remote_reads import Answer, RemoteReader
 from agent.consensus.replica.io import Changed, Receive
 from agent.consensus.replica.log import Members
+from agent.core.host_port import Place
 from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:

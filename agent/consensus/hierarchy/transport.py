@@ -9,7 +9,7 @@ from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
 
 from agent.cluster.gossip.facts import RegionEndpoint
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import REPLICA, SERVICE, Frame

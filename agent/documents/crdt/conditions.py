@@ -5,7 +5,7 @@ from hashlib import blake2b
 from msgspec import Struct
 from msgspec.msgpack import encode
 
-from agent.cache.http.validation import is_etag_listed
+from agent.core.http.etags import is_etag_listed
 from agent.documents.crdt.document import Document
 
 

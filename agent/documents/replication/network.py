@@ -9,7 +9,7 @@ import zstandard
 from msgspec import Struct
 
 from agent.cluster.gossip.facts import RegionEndpoint
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.core.messages import PartitionMessages, Report
 from agent.documents.replication.core.roster import RegionState

@@ -27,7 +27,7 @@ class ClusterFeature(Feature):
     def setup(self, settings: Settings) -> None:
         assert settings.cluster is not None
         agent = self.agent
-        self.mesh = agent.provide(MESH, Mesh(agent, settings.cluster.keep_endpoints))
+        self.mesh = agent.provide(MESH, Mesh(agent, settings.cluster.keep_endpoints, settings.agent.region, settings.agent.zone))
         self.node = agent.provide(CLUSTER, make_node(agent, settings))
         self.mesh.attach(self.node)
         self._second = 0

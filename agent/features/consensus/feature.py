@@ -10,14 +10,13 @@ from msgspec.structs import replace
 from agent.cluster.discovery import parse_place
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.cluster.swim.members import place_of
-from agent.cluster.swim.messages import Place
 from agent.consensus import health_text, member_state
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.machine.registry import Registry
 from agent.consensus.service import Consensus
 from agent.consensus.state.api import StateApi
 from agent.consensus.status import GroupHealthStatus
-from agent.core.host_port import host_and_port
+from agent.core.host_port import Place, host_and_port
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.global_metrics import global_metrics

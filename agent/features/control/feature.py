@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from agent import __version__
 from agent.cluster.discovery import parse_place
-from agent.cluster.swim.messages import Place
 from agent.consensus.gossip_directory import GossipDirectory
+from agent.core.host_port import Place
 from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.control.metrics import control_metrics
 from agent.features.control.reports import Reports
@@ -25,10 +25,11 @@ from agent.fleet.control.tallies import Tallies
 from agent.fleet.control.traffic_shifts import TrafficShifts
 from agent.fleet.control.waking import WakingServices
 from agent.framework.config import Settings
-from agent.framework.context import AgentContext, LoadReport
+from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
+from agent.proxy.agent_state import LoadReport
 from agent.proxy.routing.shift import CHECK_COMMAND
 from agent.runtime.resource_usage import ResourceUsage
 
@@ -44,7 +45,7 @@ class ControlFeature(Feature):
         assert settings.control is not None
         agent = self.agent
         self.control = agent.provide(CONTROL, make_control(agent, settings.control))
-        self._shifts = TrafficShifts(agent, self.control.follow)
+        self._shifts = TrafficShifts(agent, self.control.follow, lambda: agent.settings.services)
         agent.build_routes = self._shifts.table
         self.control.orders[CHECK_COMMAND] = self._shifts.check
         self.control.report("shifts", self._shifts.report)
@@ -117,7 +118,8 @@ def make_control(agent: AgentContext, config: ControlConfig) -> ControlClient:
     mesh = agent.get(MESH)
     reports = Reports(agent, ResourceUsage().read if mesh is None else lambda: mesh.meter.vitals.last)
     agent.path.counts_probes = True
-    usage = ApplicationUsage(agent.settings, os.environ)
+    command = agent.settings.insights.process if agent.settings.insights is not None else ""
+    usage = ApplicationUsage(command, agent.application_ports(), os.environ)
     agent.tasks.append(agent.loop.create_task(usage.run()))
 
     def replica() -> ReplicaReport:

@@ -1,7 +1,7 @@
 """Registers the `identity` feature."""
 
 import re
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from agent.framework.spec import FeatureSpec, ServiceKey
 
@@ -9,16 +9,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from ssl import SSLContext
 
-    from agent.core.identity.config import PodCallers
+    from agent.fleet.discovery.client import CallerSubscriber
     from agent.framework.config import Settings
-
-
-class CallerSubscriber(Protocol):
-    """Receives the caller lists of the pod with this UID."""
-
-    pod_uid: str
-
-    def update(self, callers: PodCallers) -> None: ...
 
 
 POD_CALLERS: ServiceKey[CallerSubscriber] = ServiceKey("pod_callers")

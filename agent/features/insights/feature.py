@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from agent.features.cluster.spec import CLUSTER
 from agent.features.control.spec import CONTROL
 from agent.features.insights import metrics
 from agent.features.insights.retirement import Retirement
@@ -36,7 +37,7 @@ class InsightsFeature(Feature):
         assert settings.insights is not None
         agent = self.agent
         self._config = settings.insights
-        self._sampler = Sampler(agent, self._config)
+        self._sampler = Sampler(agent, self._config, agent.application_ports(), lambda: agent.get(CLUSTER))
         self._predictions = Predictions(self._config.interval)
         self._advisor = Advisor(agent.path, self._config)
         self._analyzer = Analyzer()

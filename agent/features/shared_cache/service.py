@@ -15,8 +15,7 @@ from agent.cluster.gossip.bloom import may_hold
 from agent.cluster.gossip.facts import HotKeys
 from agent.cluster.identity import WILDCARDS, advertised
 from agent.cluster.swim.members import place_of
-from agent.cluster.swim.messages import Place
-from agent.core.host_port import host_of, port_of
+from agent.core.host_port import Place, host_of, port_of
 from agent.features.objects.spec import OBJECTS
 from agent.features.shared_cache.status import WarmUpStatus
 from agent.features.tiers.spec import TIERS

@@ -6,8 +6,8 @@ from typing import Final
 
 from agent.fleet.control.core.sections import ApplicationState
 from agent.fleet.control.probes import CONNECT_ONLY, any_passes
-from agent.framework.context import AgentContext
 from agent.proxy import flags
+from agent.proxy.agent_state import AgentState
 
 PROBE_INTERVAL_S: Final = 0.25
 
@@ -15,7 +15,7 @@ PROBE_INTERVAL_S: Final = 0.25
 class ApplicationHealth:
     """Probes the application only until it is first healthy, and again after a request has lost its connection."""
 
-    def __init__(self, agent: AgentContext) -> None:
+    def __init__(self, agent: AgentState) -> None:
         self._agent = agent
         self._is_listening = False
         self._has_been_healthy = False

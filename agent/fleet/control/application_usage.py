@@ -8,8 +8,6 @@ from typing import Final
 import msgspec
 
 from agent.core.pod_environment import CAPACITY_VARIABLE
-from agent.framework.config import Settings
-from agent.proxy.addresses import parse_address
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.resource_usage import ResourceUsage
 
@@ -21,13 +19,12 @@ class ApplicationUsage:
     """In an injected pod the application is invisible, so the report carries its capacity, and the coordinator asks Kubernetes for its use.
     Elsewhere this reads the cgroup of the application's process. If that is invisible, the agent's use of its own limits is left out."""
 
-    def __init__(self, settings: Settings, environ: Mapping[str, str]) -> None:
+    def __init__(self, command: str, ports: set[int], environ: Mapping[str, str]) -> None:
         self._capacity: dict[str, float] = {}
         with suppress(msgspec.DecodeError):
             self._capacity = msgspec.json.decode(environ.get(CAPACITY_VARIABLE, ""), type=dict[str, float])
-        listeners = settings.application.endpoints if settings.application is not None else settings.announce
-        self._ports = {place[1] for one in listeners if (place := parse_address(one if isinstance(one, str) else one.address))}
-        self._command = settings.insights.process if settings.insights is not None else ""
+        self._command = command
+        self._ports = ports
         self._usage: ResourceUsage | None = None
         self._unmeasured: list[str] = []
 

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
-from agent.cluster.swim.messages import Place
-from agent.core.host_port import host_of, port_of
+from agent.core.host_port import Place, host_of, port_of
 from agent.fleet.control.connection import CoordinatorConnection
 from agent.fleet.control.core.lease import Lease
 from agent.fleet.control.core.messages import (

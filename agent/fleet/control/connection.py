@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.core.token_bucket import TokenBucket
 from agent.fleet.control.core.messages import LABEL, FromAgent, FromCoordinator, Unreadable, encode, from_coordinator
 from agent.runtime.log import Logger

@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.fleet.control.core import topics
-from agent.framework.context import AgentContext
+from agent.proxy.agent_state import AgentState
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.routing.shift import LOOKING_UP, Shift, is_discovered, shift_error, shifted, why_immovable
 from agent.proxy.routing.table import RouteTable
@@ -20,10 +20,13 @@ LOOKUP_INTERVAL_S: Final = 1.0
 
 
 class TrafficShifts:
-    """Tracks one agent's traffic splits. `follow` is `ControlClient.follow`."""
+    """Tracks one agent's traffic splits. `follow` is `ControlClient.follow`, and `services` returns the configured services."""
 
-    def __init__(self, agent: AgentContext, follow: Callable[[str, Callable[[bytes], None]], None]) -> None:
+    def __init__(
+        self, agent: AgentState, follow: Callable[[str, Callable[[bytes], None]], None], services: Callable[[], Mapping[str, Service]]
+    ) -> None:
         self._agent = agent
+        self._services = services
         self._follow = follow
         self._followed: set[str] = set()
         """Subscribed services. A rejected shift removes its service, so a reload, which may fix the cause, fetches it again."""
@@ -61,7 +64,7 @@ class TrafficShifts:
     def _apply(self, name: str, shift: Shift) -> None:
         """Apply a shift. If the local services cannot support it, change nothing and raise ValueError, which goes to the coordinator."""
         is_looked_up = is_discovered(shift.to) and self._agent.path.discover is not None
-        error = "" if is_looked_up else shift_error(self._agent.settings.services, name, shift)
+        error = "" if is_looked_up else shift_error(self._services(), name, shift)
         if error:
             self._followed.discard(name)
             raise ValueError(error)
@@ -81,7 +84,7 @@ class TrafficShifts:
 
     def _install(self) -> None:
         agent = self._agent
-        table = self.table(agent.settings.services)
+        table = self.table(self._services())
         agent.path.install(table, agent.path.clusters, agent.path.shard_uses)
         for listener_context in agent.listener_contexts:
             if listener_context.kind != INGRESS:
@@ -102,7 +105,7 @@ class TrafficShifts:
     def _look_up(self, name: str) -> bool:
         """Have discovery install the service, if it is a Kubernetes Service. Return False while that is in flight."""
         discover = self._agent.path.discover
-        if discover is None or not is_discovered(name) or name in self._agent.settings.services:
+        if discover is None or not is_discovered(name) or name in self._services():
             return True
         host, _, port = name.rpartition(":")
         return discover(host, int(port), lambda: None) is not None
@@ -112,7 +115,7 @@ class TrafficShifts:
         name, to = arguments["service"], arguments["to"]
         if not self._look_up(to):
             raise ValueError(f"{to} {LOOKING_UP}")
-        known = self._with_discovered(self._agent.settings.services)
+        known = self._with_discovered(self._services())
         if name not in known:
             raise ValueError(f"{name} is not a service that this agent calls")
         if reason := why_immovable(known[name]):

@@ -9,7 +9,7 @@ import msgspec
 from agent.fleet.control.client import ControlClient
 from agent.fleet.control.core import topics
 from agent.fleet.control.probes import any_passes
-from agent.framework.context import AgentContext
+from agent.proxy.agent_state import AgentState
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.upstream.held_requests import HeldRequests
 from agent.runtime.task_set import TaskSet
@@ -24,7 +24,7 @@ RELEASED_AT_ONCE: Final = 32
 
 
 class WakingServices:
-    def __init__(self, agent: AgentContext, control: ControlClient) -> None:
+    def __init__(self, agent: AgentState, control: ControlClient) -> None:
         self._agent = agent
         self._control = control
         self._declared: dict[str, topics.Waking] = {}

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
 
-from agent.cluster.swim.messages import Place
 from agent.core import releases
+from agent.core.host_port import Place
 from agent.fleet.control.core.messages import LABEL, Unreadable, from_agent
 from agent.fleet.coordinator.fleet import Fleet
 from agent.runtime.log import Logger

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from time import monotonic
-from typing import Final
+from typing import Final, Protocol
 
 import aiohttp
 import msgspec
 
 from agent.core.backoff import Backoff
-from agent.features.identity.spec import CallerSubscriber
+from agent.core.identity.config import PodCallers
 from agent.fleet.discovery.config import ServiceDiscovery
 from agent.fleet.discovery.messages import PATH, SUBSCRIPTIONS_MAX, VERSION, CallersUpdate, Hello, Resolution, Subscription
 from agent.runtime.http_client import client_session, system_context
@@ -25,6 +25,14 @@ BACKOFF_MIN_S: Final = 0.1
 BACKOFF_MAX_S: Final = 10.0
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 _DECODER: Final = msgspec.json.Decoder(Hello | Resolution | CallersUpdate)
+
+
+class CallerSubscriber(Protocol):
+    """Receives the caller lists of the pod with this UID."""
+
+    pod_uid: str
+
+    def update(self, callers: PodCallers) -> None: ...
 
 
 class Lookup:

@@ -3,23 +3,24 @@
 import asyncio
 import os
 import shutil
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from agent.core.pod_environment import CAPACITY_VARIABLE
-from agent.features.cluster.spec import CLUSTER
 from agent.fleet.control.core.sections import ServiceReport
 from agent.fleet.coordinator.anomaly.observations import INGRESS
 from agent.fleet.coordinator.failure.config import InsightsConfig
 from agent.fleet.coordinator.failure.tracker import is_memory
 from agent.fleet.insights.pod_source import PodSource
 from agent.fleet.insights.status import Signal
-from agent.framework.context import AgentContext, LoadReport
-from agent.proxy.addresses import parse_address
+from agent.proxy.agent_state import AgentState, LoadReport
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.telemetry.counters import ServiceCounters
 from agent.proxy.upstream.pool import Pool
+
+if TYPE_CHECKING:
+    from agent.cluster.node import ClusterNode
 
 LIMITS: Final = {"queue": 1_000.0, "errors": 0.25, "cpu_throttling": 0.5, "link_loss": 0.3}
 RATIOS: Final = {"errors": ("failed", "served"), "cpu_throttling": ("throttled", "periods"), "link_loss": ("probes_missed", "probes")}
@@ -62,12 +63,11 @@ def _disk(path: str) -> dict[str, float]:
 
 
 class Sampler:
-    def __init__(self, agent: AgentContext, config: InsightsConfig) -> None:
+    def __init__(self, agent: AgentState, config: InsightsConfig, ports: set[int], node: Callable[[], ClusterNode | None]) -> None:
+        """`ports` are the application's."""
         self._agent = agent
+        self._node = node
         self._config = config
-        settings = agent.settings
-        listeners = settings.application.endpoints if settings.application is not None else settings.announce
-        ports = {place[1] for one in listeners if (place := parse_address(one if isinstance(one, str) else one.address))}
         is_injected = CAPACITY_VARIABLE in os.environ  # then another user owns the port, usually in another process namespace
         self._probe = None
         if config.process or (ports and not is_injected):
@@ -168,7 +168,7 @@ class Sampler:
             served = totals(agent.path.counters.get(INGRESS) or ServiceCounters(INGRESS))
             # By default the proxy forwards at once, so requests queue inside the application.
             values.update(queue=agent.application.unanswered + len(agent.application.queue), served=served.requests, failed=served.errors)
-        if (node := agent.get(CLUSTER)) is not None and node.swim is not None:
+        if (node := self._node()) is not None and node.swim is not None:
             counters = node.swim.counters  # a probe that fails on every path means a dead peer, not a lossy link
             values.update(probes=counters.probes, probes_missed=counters.probes_indirect - counters.probes_failed)
         return values

@@ -1,23 +1,26 @@
 """Installs the coordinator's shard maps in the proxy, and reports this instance's shard state and load."""
 
 import asyncio
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.identity import advertised
-from agent.features.control.spec import CONTROL
 from agent.fleet.control.core.sections import AppliedMap, UsedSet
 from agent.fleet.discovery.messages import DeclaredShards
 from agent.fleet.placement.document import STRENGTH, MapError, ShardMap, decode, table_of
 from agent.fleet.placement.rates import Rates
 from agent.fleet.shards.open_sockets import follow_frames, rekey_sockets
 from agent.fleet.shards.requests import OwnedRequests
-from agent.framework.context import AgentContext
 from agent.proxy.addresses import parse_address
+from agent.proxy.agent_state import AgentState
 from agent.proxy.exchange import Exchange
 from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import Service
 from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.shards.shard_set import OWNERS, ShardSet, ShardUse
+
+if TYPE_CHECKING:
+    from agent.fleet.control.client import ControlClient
 
 APPLICATION: Final = "application"
 LEARNED_MAX: Final = 256
@@ -54,14 +57,24 @@ class ShardSetState:
 class Sharding:
     """All shard sets of an agent."""
 
-    def __init__(self, agent: AgentContext) -> None:
+    def __init__(
+        self,
+        agent: AgentState,
+        control: ControlClient | None,
+        services: Callable[[], Mapping[str, Service]],
+        declared: Callable[[], DeclaredShards | None],
+    ) -> None:
+        """`services` returns the configured services, including the application. `declared` returns the Service's declaration, if it
+        applies."""
         self._agent = agent
+        self._services = services
+        self._declared = declared
         self.members: dict[str, ShardSetState] = {}
         self._used: dict[str, ShardSetState] = {}
         """By service."""
         self._socket_keying: tuple[ShardSet, tuple[str, ...], bool] | None = None
         """The set, key and `affinity` by which the application's open WebSockets were last placed."""
-        self._control = agent.get(CONTROL)
+        self._control = control
         if self._control is not None:
             self._control.report("shards", self.read)
             self._control.report("shard_sets", self._used_sets)
@@ -100,8 +113,7 @@ class Sharding:
     def waiting(self) -> str:
         """Why the agent is not ready, or empty. Requests would wait or fail without a map. Applies for at most `FIRST_MAP_S`."""
         now = self._agent.loop.time()
-        settings = self._agent.settings
-        configured = {name: service for name, service in (*settings.services.items(), (APPLICATION, settings.application)) if service}
+        configured = self._services()
         # A canary's set has no owners between rollouts. Its service has no hosts.
         has_lease = self._control is not None and self._control.lease_until > 0.0  # every map that exists precedes the first lease
         missing = {
@@ -219,11 +231,6 @@ class Sharding:
         if declared is not None and declared.canary:
             report["canary"] = declared.canary
         return {member.name: report}
-
-    def _declared(self) -> DeclaredShards | None:
-        """Return the Service's declaration, unless the agent's own file takes precedence."""
-        application = self._agent.settings.application
-        return self._agent.declared_shards if application is not None and application.shards is None else None
 
     def _used_sets(self) -> dict[str, UsedSet]:
         """Build the `shard_sets` report section."""

@@ -11,7 +11,7 @@ from agent.cluster.gossip.interfaces import AnnouncedEndpoint, LocalFacts, Purge
 from agent.cluster.gossip.invalidation import OBJECT_KINDS
 from agent.cluster.gossip.messages import Invalidation
 from agent.core.breaker import CLOSED, OPEN
-from agent.framework.context import AgentContext
+from agent.proxy.agent_state import AgentState
 from agent.proxy.announcer import Announcer
 from agent.proxy.cache.purging import KINDS, purge
 from agent.proxy.config import Announcement
@@ -72,8 +72,10 @@ class Mesh:
     to `Advice`, and invalidations to the caches.
     """
 
-    def __init__(self, agent: AgentContext, keep_s: float) -> None:
+    def __init__(self, agent: AgentState, keep_s: float, region: str = "", zone: str = "") -> None:
         self.agent = agent
+        self._region = region
+        self._zone = zone
         self.node: MeshNode | None = None
         self.directory = Directory(keep_s)
         self.advice = Advice()
@@ -196,14 +198,13 @@ class Mesh:
     # -- published state
 
     def _own(self) -> list[EndpointFact]:
-        identity = self.agent.settings.agent
         return [
             EndpointFact(
                 one.service,
                 spec.host,
                 spec.port,
-                one.zone or identity.zone,
-                identity.region,
+                one.zone or self._zone,
+                self._region,
                 one.tags,
                 one.weight,
                 namespace=self._namespace,

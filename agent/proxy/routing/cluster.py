@@ -8,12 +8,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.breaker import CLOSED, HALF_OPEN, STATE_NAMES, CircuitBreaker
+from agent.core.breaker_config import Breaker
 from agent.core.statuses import EndpointStatus, UpstreamStatus
 from agent.proxy.routing.admission import ADMITTED, BREAKER_OPEN, CONFIGURED_LIMIT, QUEUE_TOO_LONG, REQUESTS_MAX, VERDICTS
 from agent.proxy.routing.balance import Chooser
 from agent.proxy.routing.budget import RetryBudget, RetryEvidence, full_jitter_s
 from agent.proxy.routing.concurrency import ConcurrencyLimit
-from agent.proxy.routing.config import Breaker, Retries, Service
+from agent.proxy.routing.config import Retries, Service
 from agent.proxy.routing.endpoint import CANCELLED, LOCAL, NON_FAILURE_OUTCOMES, OK, TIMEOUT, Endpoint, record_outcome
 from agent.proxy.routing.endpoint_set import EndpointSet
 from agent.proxy.routing.latency import LatencyWindow

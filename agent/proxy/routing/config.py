@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from agent.cache.http.config import CachePolicy
+from agent.core.breaker_config import Breaker
 from agent.core.layered import Layered
 from agent.core.units import Address, Count, Duration, Positive, Share, Size
 
@@ -112,31 +113,6 @@ class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The longest ejection."""
     ejected_share_max: Share = 0.1
     """Maximum fraction of endpoints ejected at once. One endpoint can always be ejected."""
-
-
-class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A circuit breaker for each endpoint and one for the service, or one for a route."""
-
-    enabled: bool = True
-    """If false, the breaker never opens."""
-    failures: Literal["auto", "unreachable", "errors"] = "auto"
-    """What counts as a failure: only a failed connection (``unreachable``), or also 5xx, resets, timeouts and malformed responses
-    (``errors``). ``auto`` is ``errors`` if any other field of this block is set, and ``unreachable`` otherwise. Without this block,
-    the breaker only steers requests to other endpoints."""
-    window: Duration = 10.0
-    """Window over which rates are measured."""
-    requests_min: Positive = 20
-    """Minimum requests in the window before the breaker can open."""
-    error_rate: Share = 0.5
-    """Fraction of failed calls that opens the breaker."""
-    slow_call: Duration = 0.0
-    """Duration above which a call counts as slow. 0 disables the slow-call rule."""
-    slow_rate: Share = 0.5
-    """Fraction of slow calls that opens the breaker."""
-    open_for: Duration = 5.0
-    """How long the breaker stays open before allowing probes."""
-    probes: Positive = 3
-    """Requests let through while half-open; all must succeed to close it."""
 
 
 class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

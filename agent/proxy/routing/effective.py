@@ -6,8 +6,9 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from agent.cache.http.config import CachePolicy
+from agent.core.breaker_config import Breaker
 from agent.core.layered import merge, provenance
-from agent.proxy.routing.config import Breaker, Fault, Hedge, Retries, Route, Service, Timeouts
+from agent.proxy.routing.config import Fault, Hedge, Retries, Route, Service, Timeouts
 
 
 class Scope:

@@ -6,8 +6,9 @@ from sys import intern
 from typing import Final
 
 from agent.core.breaker import HALF_OPEN, OPEN, SLOW_CONNECT_S, STATE_NAMES, CircuitBreaker
+from agent.core.breaker_config import Breaker
 from agent.core.statuses import EndpointCondition, EndpointStatus
-from agent.proxy.routing.config import Balance, Breaker, Outlier
+from agent.proxy.routing.config import Balance, Outlier
 
 OK: Final = 0
 SERVER_ERROR: Final = 1

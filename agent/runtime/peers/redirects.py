@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime import outbound
 
 REDIRECTS: Final[dict[Place, Place]] = {}

@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from agent.cluster.swim.messages import Place
 from agent.core.backoff import Backoff
+from agent.core.host_port import Place
 from agent.core.statuses import PeerLinkStatus
 from agent.runtime.compiled import mypyc_attr
 from agent.runtime.log import Logger

@@ -3,13 +3,14 @@
 from typing import Any
 
 from agent.cache.http.store import CacheStore
+from agent.core.breaker_config import Breaker
 from agent.proxy.datapath import DataPath
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.http.config import HttpLimits
 from agent.proxy.listener_context import EGRESS, ListenerContext
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.routing.cluster import Cluster
-from agent.proxy.routing.config import Breaker, Outlier, Retries, Service
+from agent.proxy.routing.config import Outlier, Retries, Service
 from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.routing.table import RouteTable
 from agent.proxy.telemetry.counters import ListenerCounters

@@ -12,7 +12,7 @@ from agent.cluster.discovery import FIND_TIMEOUT_S, Source, sources
 from agent.cluster.discovery.mdns import Mdns
 from agent.cluster.discovery.sources import AddressFile, DnsHost, StaticSeeds
 from agent.cluster.discovery.srv import DnsSrv
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from tests.cluster.contract.transports import run
 from tests.harness.net.dns import NameServer
 from tests.harness.wait import until

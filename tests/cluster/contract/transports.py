@@ -6,9 +6,9 @@ from typing import Any
 
 import uvloop
 
-from agent.cluster.swim.messages import Place
 from agent.cluster.transport import Connection, Stream, Transport
 from agent.cluster.transport.sockets import SocketTransport
+from agent.core.host_port import Place
 from tests.harness.cluster.memory_transport import MemoryNetwork, MemoryTransport
 
 BOUND_S = 120

@@ -17,10 +17,11 @@ from agent.cluster.swim.config import LAN
 from agent.cluster.swim.core import Swim
 from agent.cluster.swim.envelope import Envelope
 from agent.cluster.swim.keyring import KeyRing
-from agent.cluster.swim.messages import ALIVE, VERSIONS, Ack, Alive, Message, NodeState, Ping, Place
+from agent.cluster.swim.messages import ALIVE, VERSIONS, Ack, Alive, Message, NodeState, Ping
 from agent.cluster.swim.wire import decode_packet, pack
 from agent.cluster.transport.driver import Driver
 from agent.cluster.transport.sockets import SocketTransport
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 
 KEY = bytes(range(32))

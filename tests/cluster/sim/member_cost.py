@@ -31,10 +31,11 @@ from agent.cluster.swim.envelope import Envelope
 from agent.cluster.swim.io import Deliver, Effect, Input, MergeState, PacketIn, SendUser
 from agent.cluster.swim.io import SendPacket as SwimPacket
 from agent.cluster.swim.members import place_of
-from agent.cluster.swim.messages import ALIVE, VERSIONS, NodeState, Ping, Place
+from agent.cluster.swim.messages import ALIVE, VERSIONS, NodeState, Ping
 from agent.cluster.swim.wire import encoded_size
 from agent.cluster.transport.driver import Driver
 from agent.cluster.transport.sockets import SocketTransport
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from tests.harness.agent import AgentProcess
 from tests.harness.cluster.mesh import PORT

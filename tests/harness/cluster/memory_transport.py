@@ -3,8 +3,8 @@
 import asyncio
 from collections import deque
 
-from agent.cluster.swim.messages import Place
 from agent.cluster.transport import Receiver
+from agent.core.host_port import Place
 
 WINDOW_BYTES = 65_536
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import uvloop
 
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.fleet.control.client import ControlClient, Identity
 from agent.fleet.control.core.lease import Timings
 from agent.fleet.coordinator.fleet import AgentRecord, Fleet, Happening

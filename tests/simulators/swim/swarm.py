@@ -22,8 +22,9 @@ from agent.cluster.swim.io import (
     StreamRequest,
     Wake,
 )
-from agent.cluster.swim.messages import ALIVE, Message, NodeState, Place
+from agent.cluster.swim.messages import ALIVE, Message, NodeState
 from agent.cluster.swim.sizes import PACKED_BYTES, size_of
+from agent.core.host_port import Place
 from tests.simulators.engine import Engine
 from tests.simulators.network import HEADERS_BYTES, Network, NetworkConfig
 

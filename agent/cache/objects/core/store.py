@@ -11,8 +11,8 @@ from agent.cache.objects.core.item import Item, cost_bytes, eviction_cost
 from agent.cache.objects.core.policy import NamespacePolicy
 from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.version import Version, covers
+from agent.cache.statuses import NamespaceStatus, ObjectStoreStatus
 from agent.core.clocks.hybrid import physical_ms
-from agent.core.statuses import NamespaceStatus, ObjectStoreStatus
 
 FRESH: Final = 2
 STALE: Final = 1

@@ -18,11 +18,12 @@ from agent.cluster.swim.envelope import Envelope
 from agent.cluster.swim.io import Broadcast, Deliver, Effect, JoinEnded, SendUser
 from agent.cluster.swim.keyring import KeyRing
 from agent.cluster.swim.members import place_of
-from agent.cluster.swim.messages import DEAD, STATE_NAMES, NodeState, Place
+from agent.cluster.swim.messages import DEAD, STATE_NAMES, NodeState
 from agent.cluster.swim.wire import encoded_size
 from agent.cluster.transport import Transport
 from agent.cluster.transport.driver import Driver
 from agent.cluster.transport.sockets import SocketTransport
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from agent.runtime.tls.mutual import MutualTls
 from tests.cluster.contract.transports import run

@@ -24,8 +24,8 @@ from agent.cluster.peers import Endpoints, Peers
 from agent.cluster.publisher import HOT_S, Publisher
 from agent.cluster.rpc import AGE_MAX_MS, MemberRpc
 from agent.cluster.swim.keyring import KeyRingError
-from agent.cluster.swim.messages import Place
 from agent.core.clocks.hybrid import make
+from agent.core.host_port import Place
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from tests.cluster.contract.transports import run

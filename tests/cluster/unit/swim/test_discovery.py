@@ -9,7 +9,7 @@ from agent.cluster import discovery
 from agent.cluster.discovery import BACKOFF_FIRST_S, BACKOFF_MAX_S, Discovery, backoff_s, ordered, parse_place
 from agent.cluster.discovery.joiner import AT_ONCE_MAX, REFUSED_AFTER, SETTLE_S, Joiner
 from agent.cluster.swim.io import JoinEnded
-from agent.cluster.swim.messages import Place
+from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from tests.cluster.contract.transports import run
 from tests.harness.wait import until

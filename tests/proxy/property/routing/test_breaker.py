@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from agent.core.breaker import CLOSED, HALF_OPEN, OPEN, SLOTS, CircuitBreaker
-from agent.proxy.routing.config import Breaker
+from agent.core.breaker_config import Breaker
 from tests.harness.budget import examples
 
 CONFIG = Breaker(window=10.0, requests_min=4, error_rate=0.5, slow_call=1.0, slow_rate=0.75, open_for=5.0, probes=2)

@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.core.breaker_config import Breaker
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.routing.balance import Random, RoundRobin
-from agent.proxy.routing.config import Balance, Breaker, Outlier
+from agent.proxy.routing.config import Balance, Outlier
 from agent.proxy.routing.endpoint import Endpoint
 from tests.harness.budget import examples
 from tests.proxy.unit.routing.support import cluster_of, shares, specs

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.core.breaker_config import Breaker
 from agent.proxy.routing import endpoint as outcome
-from agent.proxy.routing.config import Balance, Breaker, Outlier
+from agent.proxy.routing.config import Balance, Outlier
 from agent.proxy.routing.endpoint import Endpoint
 from agent.proxy.routing.endpoint_set import BURST_FAILURES_MAX
 from tests.harness.budget import examples

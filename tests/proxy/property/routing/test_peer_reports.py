@@ -4,7 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core import breaker
-from agent.proxy.routing.config import Balance, Breaker, Outlier
+from agent.core.breaker_config import Breaker
+from agent.proxy.routing.config import Balance, Outlier
 from agent.proxy.routing.endpoint import OK, SERVER_ERROR, Endpoint, EndpointSignals, EndpointSpec
 from agent.proxy.routing.peer_reports import ADDED_MAX, HALF_LIFE_S, Advice, RemoteLoads
 

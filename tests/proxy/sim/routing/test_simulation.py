@@ -2,8 +2,9 @@
 
 import pytest
 
+from agent.core.breaker_config import Breaker
 from agent.proxy.routing import endpoint as outcome
-from agent.proxy.routing.config import Balance, Breaker, Concurrency, Outlier, Retries
+from agent.proxy.routing.config import Balance, Concurrency, Outlier, Retries
 from tests.harness.budget import sampled
 from tests.proxy.unit.routing.simulation import World
 

@@ -12,7 +12,6 @@ from agent.cache.http.outbox import QUEUE_MAX
 from agent.cache.http.store import CacheStore
 from agent.cluster.gossip.facts import EndpointFact, EndpointReports, EndpointState, Load
 from agent.cluster.gossip.interfaces import LocalFacts, ReportedLoad
-from agent.framework.config import AgentIdentity, Settings
 from agent.proxy.mesh.load_probes import PROBES_PER_S, LoadProbes
 from agent.proxy.mesh.service import Mesh
 from agent.proxy.routing.cluster import Cluster
@@ -44,7 +43,6 @@ class Rig:
         self.agent = SimpleNamespace(
             agent_id="a",
             loop=asyncio.get_running_loop(),
-            settings=Settings(agent=AgentIdentity(id="a")),
             path=path,
             sources={"web": Sources(self.cluster, [])},
             random=lambda: 0.5,

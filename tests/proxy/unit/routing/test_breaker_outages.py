@@ -1,7 +1,7 @@
 """The circuit breaker through repeated outages."""
 
 from agent.core.breaker import CircuitBreaker
-from agent.proxy.routing.config import Breaker
+from agent.core.breaker_config import Breaker
 
 
 def admitted(breaker, now, *, ok):

@@ -1,7 +1,8 @@
 """What operators see of an endpoint does not wait for the next request, and has no balancer's penalty in it."""
 
+from agent.core.breaker_config import Breaker
 from agent.proxy.routing.cluster import Cluster
-from agent.proxy.routing.config import Breaker, Service
+from agent.proxy.routing.config import Service
 from agent.proxy.routing.endpoint import CONNECT_FAILURE, SERVER_ERROR, EndpointSpec
 
 

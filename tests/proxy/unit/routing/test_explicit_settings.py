@@ -4,10 +4,11 @@ import msgspec
 import pytest
 
 from agent.core.breaker import CircuitBreaker
+from agent.core.breaker_config import Breaker
 from agent.core.layered import mark_explicit, merge
 from agent.proxy.routing.admission import ADMITTED, CONFIGURED_LIMIT
 from agent.proxy.routing.concurrency import ConcurrencyLimit
-from agent.proxy.routing.config import Breaker, Service
+from agent.proxy.routing.config import Service
 
 
 def service(**document):
