@@ -22,8 +22,13 @@ WITH_CONDA = PATH="$(CURDIR)/.cache/conda/bin:$$PATH"
 # Without cached bytecode, every test process compiles the modules that it imports again.
 unexport PYTHONDONTWRITEBYTECODE
 
+# tests/ has a folder for each subsystem, and `across` for what crosses them.
+SUITES := $(addprefix test-,proxy cache cluster consensus documents database fleet roleplay across)
+UNIT_TESTS := tests/*/unit
+SMOKE_TESTS := tests/*/integration/*/test_smoke_*.py
+
 # Every target with a plain name is phony; `make help` prints its "##" comment.
-.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
+.PHONY: $(SUITES) $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 
 # The fleet uses Redis and a PostgreSQL new enough for sharding, which most systems lack.
 up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),$(VENV)/.ml .cache/conda.stamp) ## run the demo; pass options in ARGS, such as ARGS=--fleet or ARGS="--for 10s"
@@ -31,27 +36,32 @@ up: $(VENV)/.run $(if $(filter --fleet,$(ARGS)),$(VENV)/.ml .cache/conda.stamp) 
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
+	@echo "  test-SUBSYSTEM    run all its tests, slow ones too; BUILD=wheel tests the wheel of make dist. One of: $(SUITES:test-%=%)"
 
-test: test-tools ## run the unit tests, the transcripts and a scenario of each way in; pass pytest options or paths in ARGS
-	$(PYTEST) -m "not slow" --part=core $(ARGS)
+test: test-tools ## run the unit tests and a smoke test of each way in; pass pytest options or paths in ARGS
+	$(PYTEST) -m "not slow" -o testpaths="$(UNIT_TESTS) $(SMOKE_TESTS)" $(ARGS)
 
 test-rest: test-tools ## run the quick tests that `make test` leaves out
-	$(PYTEST) -m "not slow" --part=rest $(ARGS)
+	$(PYTEST) -m "not slow" --ignore-glob='$(UNIT_TESTS)' --ignore-glob='$(SMOKE_TESTS)' $(ARGS)
 
 test-compiled: install-compiled ## compile with mypyc and run a smoke test of the compiled build
 	PILOTFISH_TEST_BUILD=installed $(BIN)/python -m pytest tests/across/integration/packaging/test_installed_build.py $(ARGS)
 
-test-all: test-tools-slow ## run every test on an interpreted install, with long simulations, chaos and soak tests
-	PILOTFISH_TEST_SUITE=full $(PYTEST) $(ARGS) $(TESTS)
+test-readme: $(VENV)/.dev ## install the checkout on Python 3.15, and run the README's examples
+	$(BIN)/python -m pytest tests/across/packaging/test_readme.py $(ARGS)
 
 # Without its stamps, the next target installs the checkout again.
-test-wheel: test-tools-slow ## like test-all, with agents from the wheel that `make dist` built
+$(SUITES): test-%: test-tools-slow last-release
+ifeq ($(BUILD),wheel)
 	rm -f $(VENV)/.dev $(VENV)/.run
 	$(PIP) install --quiet --force-reinstall --no-deps dist/pilotfish-[0-9]*.whl
-	PILOTFISH_TEST_SUITE=full PILOTFISH_TEST_BUILD=installed $(PYTEST) $(ARGS) $(TESTS)
+endif
+	PILOTFISH_TEST_SUITE=full $(if $(filter wheel,$(BUILD)),PILOTFISH_TEST_BUILD=installed) COMPAT_RELEASE=$(RELEASE_DIR) $(PYTEST) $(ARGS) tests/$*
 
-release-check: $(VENV)/bin/python ## run the checks before a release (needs root); ARGS=--list, or ARGS="test-wheel --last-failed"
-	$(BIN)/python -m tests.release --since $(RELEASE) $(ARGS)
+test-all: $(SUITES) ## run the tests of every subsystem and those across them, slow ones too
+
+release-check: $(VENV)/bin/python ## run every test, in stages, and resume after the last that passed (needs root); ARGS=--list, or ARGS=test-cache
+	$(BIN)/python -m tests.release $(ARGS)
 
 mutation: test-tools .cache/mutation/.installed ## plant bugs in the code that guards data, and print the survivors; SEED=1 ARGS="--area raft"
 	.cache/mutation/bin/python -m tests.mutation --seed $(SEED) $(ARGS)
@@ -113,7 +123,7 @@ dist: typescript ## build the sdists, the compiled wheel, both SDKs and the Helm
 	$(BIN)/python charts/package.py dist $(IMAGE)
 
 check: static ## run the static checks and the quick unit, property and architecture tests
-	$(PYTEST) -q -m "not slow" tests/across/unit tests/across/property tests/across/architecture
+	$(PYTEST) -q -m "not slow" $(UNIT_TESTS) tests/*/property tests/across/architecture
 
 static: typescript ## check lint rules, formatting, types and import layering
 	$(BIN)/ruff check .

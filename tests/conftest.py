@@ -3,7 +3,9 @@
 import compileall
 import fcntl
 import gc
+import re
 import signal
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -11,9 +13,10 @@ from hypothesis import HealthCheck, settings
 from tests.harness.agent import ROOT
 from tests.harness.budget import FULL, examples
 
-pytest_plugins = ["tests.harness.selection", "tests.harness.strict_skips"]
+pytest_plugins = ["tests.harness.strict_skips"]
 # Collected only when named, by `make test-kubernetes` and `make test-containers`.
-collect_ignore = ["kubernetes", "containers"]
+collect_ignore = ["across/kubernetes", "across/containers"]
+ALL_SLOW = re.compile(r"^pytestmark = \[?pytest\.mark\.slow(,.*|\])?$", re.MULTILINE)
 
 # No deadlines: a busy machine must not fail a property.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow], max_examples=examples(100))
@@ -37,6 +40,13 @@ def _data_home(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.getbasetemp() / "data-home"))
         yield
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick suite the import of modules that have only slow tests. None leaves the decision to pytest."""
+    if config.option.markexpr != "not slow" or not collection_path.match("test_*.py"):
+        return None
+    return True if ALL_SLOW.search(collection_path.read_text(encoding="utf-8")) else None
 
 
 def pytest_sessionstart() -> None:

@@ -29,6 +29,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
+          python-version: "3.15" # for the README's examples
+      - uses: actions/setup-python@v6
+        with:
           python-version-file: .python-version
       - uses: actions/setup-node@v6
         with:

@@ -1,4 +1,4 @@
-"""Scales randomized tests: `make test` runs a fixed sample, `make test-all` (PILOTFISH_TEST_SUITE=full) runs every case."""
+"""Scales randomized tests: `make test` runs a fixed sample, `make test-SUBSYSTEM` (PILOTFISH_TEST_SUITE=full) runs every case."""
 
 import os
 from collections.abc import Iterable
@@ -16,9 +16,3 @@ def examples(full: int) -> int:
 def sampled(values: Iterable[object], quick: int = 1) -> list[object]:
     """Values of one `parametrize` argument, with all but the first `quick` marked slow."""
     return [value if index < quick else pytest.param(value, marks=pytest.mark.slow) for index, value in enumerate(values)]
-
-
-def sampled_seeds(seeds: Iterable[int], quick: int = 1) -> list[object]:
-    """Seeds for one `parametrize` argument. All but the first `quick` are slow, and left to the nightly run."""
-    marks = [pytest.mark.slow, pytest.mark.nightly]
-    return [seed if index < quick else pytest.param(seed, marks=marks) for index, seed in enumerate(seeds)]

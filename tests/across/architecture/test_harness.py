@@ -40,4 +40,4 @@ def test_unexpected_skips_fail_only_when_strict(tmp_path, options, code, summary
 def test_make_help_lists_every_target():
     targets = re.findall(r"^([a-z][a-z0-9-]*):", (ROOT / "Makefile").read_text(), re.MULTILINE)
     shown = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
-    assert set(re.findall(r"^  (\S+)", shown, re.MULTILINE)) == set(targets)
+    assert set(re.findall(r"^  (\S+)", shown, re.MULTILINE)) == {*targets, "test-SUBSYSTEM"}

@@ -7,47 +7,59 @@ import sys
 import pytest
 
 from tests.harness.agent import ROOT
-from tests.release.stages import stages
+from tests.release.stages import STAGES
 
-TARGETS = ["site", "dist", "test-wheel", "test-wheel", "test-all", "compare-released", "test-released", "test-containers"]
+TARGETS = list(STAGES)
 MAKEFILE = f"""
-{" ".join(set(TARGETS))}:
+{" ".join(TARGETS)}:
 \t@echo $@ $(COMPILE) $(TESTS) $(ARGS) >> ran
 \t@test $@ != "$(FAILING)"
 """
-FILES = (
-    "charts/pilotfish/Chart.yaml",
-    "charts/pilotfish/values.yaml",
-    "docker/Dockerfile",
-    "agent/fleet/injector/patch.py",
-    "agent/main.py",
-)
 
 
 @pytest.fixture
 def root(tmp_path):
     (tmp_path / "Makefile").write_text(MAKEFILE)
-    for name in FILES:
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).touch()
-    commit = "git init --quiet && git add . && git -c user.name=test -c user.email=test@example.com commit --quiet --message release"
-    subprocess.run(commit, shell=True, cwd=tmp_path, check=True)
+    (tmp_path / ".gitignore").write_text("ran\n.cache/\n")
+    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
     return tmp_path
 
 
 def run(root, *arguments, **variables):
     """Return the exit code, and the words of each target that ran."""
     (root / "ran").write_text("")
-    command = [sys.executable, "-m", "tests.release", "--since", "HEAD", *arguments]
+    command = [sys.executable, "-m", "tests.release", *arguments]
     code = subprocess.call(command, cwd=root, env={**os.environ, "PYTHONPATH": str(ROOT), **variables})
     return code, [line.split() for line in (root / "ran").read_text().splitlines()]
 
 
-def test_stages_run_in_order_until_one_fails(root):
-    code, ran = run(root)
-    assert (code, [words[0] for words in ran]) == (0, TARGETS)
-    code, ran = run(root, FAILING="compare-released")
-    assert (code, [words[0] for words in ran]) == (1, TARGETS[:6])
+def run_targets(root, *arguments, **variables):
+    code, ran = run(root, *arguments, **variables)
+    return code, [words[0] for words in ran]
+
+
+def test_the_check_resumes_at_the_stage_that_failed(root):
+    failing = TARGETS.index("test-cluster")
+    assert run_targets(root, FAILING="test-cluster") == (1, TARGETS[: failing + 1])
+    assert run_targets(root) == (0, TARGETS[failing:])
+    assert run_targets(root) == (0, [])
+
+
+def test_a_changed_source_runs_every_stage_again(root):
+    assert run_targets(root) == (0, TARGETS)
+    (root / "main.py").write_text("changed")
+    assert run_targets(root) == (0, TARGETS)
+
+
+def test_a_stage_that_fails_when_repeated_no_longer_counts(root):
+    run(root)
+    assert run_targets(root, "site", FAILING="site") == (1, ["site"])
+    assert run_targets(root) == (0, ["site"])
+
+
+def test_no_stage_tests_the_wheel_of_another_source(root):
+    assert run_targets(root, "test-cache") == (2, [])
+    assert run_targets(root, "dist", "test-cache") == (0, ["dist", "test-cache"])
 
 
 def test_the_environment_cannot_narrow_a_stage(root):
@@ -58,19 +70,7 @@ def test_an_unknown_stage_is_refused(root):
     assert run(root, "test-whale") == (2, [])
 
 
-def test_failed_tests_can_be_repeated_alone(root):
-    _, (words,) = run(root, "test-all", "--last-failed")
-    assert "--last-failed" in words
-
-
-@pytest.mark.parametrize(("changed", "is_whole"), list(zip(FILES, [False, True, True, True, False], strict=True)))
-def test_all_container_tests_run_after_the_deployment_has_changed(root, changed, is_whole):
-    (root / changed).write_text("changed")
-    _, (words,) = run(root, "test-containers")
-    assert words[1] == "dist"
-    assert ("tests/across/containers" in words) == is_whole
-
-
-def test_the_selected_tests_exist(root):
-    paths = [path for steps in stages(root, "HEAD").values() for step in steps for path in step.tests]
-    assert paths and all((ROOT / "tests" / path).exists() for path in paths)
+def test_every_stage_is_a_target_of_the_makefile():
+    subprocess.run(
+        ["make", "--dry-run", "--old-file=test-tools", "--old-file=test-tools-slow", *TARGETS], cwd=ROOT, capture_output=True, check=True
+    )

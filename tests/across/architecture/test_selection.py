@@ -1,38 +1,37 @@
-"""`make test` and `make test-rest` together run each quick test once."""
+"""The tests mirror the subsystems, and some make target runs each of them."""
 
-import os
-import shutil
 import subprocess
-import sys
 
 import pytest
 
-from tests.harness import selection
-from tests.harness.selection import ALL_SLOW, SCENARIOS, TESTS
+from tests.conftest import ALL_SLOW
+from tests.harness.agent import ROOT
+from tests.mutation.areas import AREAS
+from tests.release.stages import FOLDERS
+
+TESTS = ROOT / "tests"
 
 
-def test_every_way_in_has_a_quick_scenario():
-    for module in SCENARIOS.values():
-        assert not ALL_SLOW.search((TESTS / module).read_text()), module
+def test_every_test_is_in_a_folder_of_the_release_check():
+    modules = [path.relative_to(TESTS) for path in TESTS.glob("*/**/test_*.py") if "node_modules" not in path.parts]
+    assert {module.parts[0] for module in modules} == set(FOLDERS)
+    assert not list(TESTS.glob("test_*.py"))
 
 
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [
-        (["--part=core"], ["unit"]),
-        (["--part=rest"], ["new"]),
-        (["--part=core", "new"], ["new"]),
-        (["--part=core", "-k", "sample"], ["new", "unit"]),
-    ],
-)
-def test_a_new_module_is_in_exactly_one_part(tmp_path, options, expected):
-    for folder in ("unit", "new"):
-        (tmp_path / folder).mkdir()
-        (tmp_path / folder / f"test_{folder}.py").write_text("def test_sample(): pass")
-    (tmp_path / "new/test_slow.py").write_text("raise RuntimeError('imported')\npytestmark = pytest.mark.slow")
-    (tmp_path / "harness").mkdir()
-    shutil.copy(selection.__file__, tmp_path / "harness")
-    command = [sys.executable, "-m", "pytest", "-p", "harness.selection", "-q", "--collect-only", "-m", "not slow", *options]
-    environ = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    output = subprocess.check_output(command, cwd=tmp_path, env=environ, text=True)
-    assert [line.partition("/")[0] for line in output.splitlines() if "::" in line] == expected
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_a_target_runs_the_whole_folder(folder):
+    planned = subprocess.check_output(["make", "--dry-run", "--old-file=test-tools-slow", f"test-{folder}", "ARGS="], cwd=ROOT, text=True)
+    command = planned.strip().splitlines()[-1]
+    assert command.endswith(f" tests/{folder}") and "slow" not in command
+    assert folder == "across" or (ROOT / "agent" / folder).is_dir()
+
+
+def test_the_smoke_tests_are_quick():
+    modules = list(TESTS.glob("*/integration/*/test_smoke_*.py"))
+    assert modules and not [module for module in modules if ALL_SLOW.search(module.read_text())]
+
+
+def test_the_mutation_areas_exist():
+    for area in AREAS.values():
+        assert [pattern for pattern in area.sources if not list(ROOT.glob(f"agent/{pattern}"))] == []
+        assert [path for path in area.tests if not (TESTS / path).exists()] == []

@@ -13,7 +13,7 @@ from tests.harness.faults.table import CELLS
 from tests.harness.net.namespace import own_network
 from tests.harness.programs import require_program
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(2 * CELL_BOUND_S)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * CELL_BOUND_S)]
 PARALLEL = min(os.cpu_count() or 1, 8)
 
 

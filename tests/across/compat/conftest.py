@@ -1,4 +1,4 @@
-"""The upgrade tests need the last release installed, so only `make compat` collects them."""
+"""The upgrade tests need the last release installed, so only `make compat` and `make test-across` collect them."""
 
 import os
 from pathlib import Path

@@ -144,15 +144,19 @@ def name_today(old_name: str, present: dict[str, type[msgspec.Struct]]) -> str:
     for name in (*moved, old_name):
         if name in present:
             return name
-    _, package, *_, class_name = (moved or [old_name])[0].split(".")
-    namesakes = [name for name in present if name.startswith(f"agent.{package}.") and name.endswith(f".{class_name}")]
-    return namesakes[0] if len(namesakes) == 1 else old_name
+    *packages, class_name = (moved or [old_name])[0].split(".")
+    for depth in (2, 3):
+        package = ".".join(packages[:depth])
+        namesakes = [name for name in present if name.startswith(f"{package}.") and name.endswith(f".{class_name}")]
+        if len(namesakes) == 1:
+            return namesakes[0]
+    return old_name
 
 
 def structures() -> dict[str, type[msgspec.Struct]]:
     found: dict[str, type[msgspec.Struct]] = {}
     for module in pkgutil.walk_packages(agent.__path__, "agent."):
-        if module.name.endswith("__main__") or module.name.startswith(("agent.tools.sim", "agent.ml", "aests.simulators.maelstrom")):
+        if module.name.endswith("__main__") or module.name.startswith(("agent.tools.sim", "agent.ml")):
             continue
         loaded = importlib.import_module(module.name)
         for name, kind in vars(loaded).items():

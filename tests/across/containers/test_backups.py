@@ -7,7 +7,6 @@ from tests.across.containers.cluster import FULL, TIMEOUT, apply, await_rollouts
 from tests.across.containers.region import IDLE, STORES, printing
 from tests.across.containers.shell import attempt, build, eventually, run
 
-pytestmark = pytest.mark.nightly
 KUBECTL = "kubectl --namespace pilotfish"
 IN_DATABASE = "kubectl --namespace meshed exec -i db -c app --"
 IN_GAME = "kubectl --namespace games exec -i game -c app -- python -"

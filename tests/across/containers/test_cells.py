@@ -10,7 +10,6 @@ from tests.across.containers.region import IDLE, STORES, printing
 from tests.across.containers.shell import build, eventually, run
 from tests.harness.access import token
 
-pytestmark = pytest.mark.nightly
 CELLS = ("eu", "us")
 MEMBERS = {cell: {"region": cell, "addresses": [f"pilotfish-{cell}-cell.pilotfish-{cell}.svc:7952"], "capacity": 100} for cell in CELLS}
 IN_DATABASE = "kubectl --namespace stores exec db --"

@@ -9,7 +9,6 @@ import pytest
 
 from tests.across.containers.shell import COMPILE, build, eventually, run
 
-pytestmark = pytest.mark.nightly
 FILES = "--file docker/compose.yaml --file tests/across/containers/stand_ins/compose.yaml"
 COMPOSE = f"env COMPILE={COMPILE} INSIGHTS_INTERVAL=1s docker compose {FILES}"
 UP = f"{COMPOSE} up --detach --pull never"

@@ -3,8 +3,6 @@
 import json
 import time
 
-import pytest
-
 from tests.across.containers.cluster import FULL, new_cluster, restart_counts, terminal
 from tests.across.containers.shell import WAIT_S, build, eventually, run
 from tests.harness.agent import ROOT
@@ -12,7 +10,6 @@ from tests.harness.coordinator.room_work import Work, overlaps
 from tests.harness.tutorial import Step, steps
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.nightly
 PAGE = (ROOT / "docs/getting-started/deployment.md").read_text(encoding="utf-8")
 ROOMS = [f"room-{number}" for number in range(12)]
 CALLERS = ("deployment/web", "deployment/browsers")

@@ -13,7 +13,6 @@ from tests.across.containers import cluster
 from tests.across.containers.cluster import FULL, REPOSITORY, RESTRICTED, SLIM, TIMEOUT, UNPRIVILEGED, apply, await_rollouts, pod, service
 from tests.across.containers.shell import attempt, build, eventually, run
 
-pytestmark = pytest.mark.nightly
 FIRST_UIDS = {"pilotfish": 1_000_680_000, "games": 1_000_690_000}
 RANGE_SIZE = 10_000
 VALUES = {

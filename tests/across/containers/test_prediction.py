@@ -18,7 +18,6 @@ from tests.across.containers.shell import build, eventually, run
 from tests.across.containers.stand_ins import metrics_server
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.nightly
 PROGRAM = Path(__file__).with_name("leaking.py").read_text()
 LEAK_S = 240
 VALUES = {

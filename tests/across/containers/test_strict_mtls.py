@@ -15,7 +15,6 @@ from tests.harness.agent import ROOT
 from tests.harness.tutorial import Step, steps
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.nightly
 PAGE = (ROOT / "docs/getting-started/strict-mtls.md").read_text(encoding="utf-8")
 IMAGE = "registry.example/orders:1"
 IDLE = {"image": IMAGE, "command": ["sleep", "infinity"]}

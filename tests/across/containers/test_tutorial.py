@@ -2,8 +2,6 @@
 
 import re
 
-import pytest
-
 from tests.across.containers.cluster import new_cluster, restart_counts, terminal
 from tests.across.containers.game import play_on_the_page
 from tests.across.containers.shell import WAIT_S, build, run
@@ -11,7 +9,6 @@ from tests.harness.agent import ROOT
 from tests.harness.tutorial import REGIONS, Step, steps
 from tests.harness.wait import wait_until
 
-pytestmark = pytest.mark.nightly
 NEED_TWO_CLUSTERS = ("Link the regions", "Lose a region")
 
 

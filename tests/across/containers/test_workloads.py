@@ -14,7 +14,6 @@ from tests.across.containers.shell import build, eventually, run
 from tests.harness.agent import ROOT
 from tests.harness.tutorial import Step
 
-pytestmark = pytest.mark.nightly
 RECEIVER = Path(__file__).with_name("receiver.py").read_text()
 WEBHOOK_SECRET = "whsec_" + base64.b64encode(b"s" * 24).decode()
 DATA_PODS = "/ns/pilotfish/sa/pilotfish-data"

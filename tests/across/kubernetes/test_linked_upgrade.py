@@ -14,7 +14,7 @@ from tests.across.kubernetes.node import Node
 from tests.across.kubernetes.old_player import REGIONAL, REPLICATED
 from tests.harness.cluster.mesh import KEY
 
-pytestmark = [pytest.mark.nightly, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.timeout(2400)]
 OLD_CHART = PREVIOUS_RELEASE / "charts" / "pilotfish"
 OLD_PLAYER = [str(PREVIOUS_RELEASE / ".venv/bin/python"), "-m", "tests.across.kubernetes.old_player"]
 KINDS = (*REGIONAL, *REPLICATED)

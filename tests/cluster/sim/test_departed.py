@@ -8,7 +8,7 @@ from agent.cluster.gossip.invalidation import InvalidationConfig
 from agent.cluster.gossip.io import Invalidate, MemberGone, MemberUp
 from agent.cluster.gossip.messages import Stream
 from tests.cluster.sim.gossip_net import Host, Net
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 SLOW = GossipConfig(invalidation=InvalidationConfig(give_up=10_000.0, asks_max=100_000))
 """Repair never times out, so gaps stay open."""
@@ -114,7 +114,7 @@ def test_only_unseen_messages_restore_a_pruned_origin() -> None:
     assert net.run(20.0, lambda: all(("web-1", 1, 4) in each.applied for each in net.live() if each is not back))
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(3)))
+@pytest.mark.parametrize("seed", sampled(range(3)))
 def test_pruning_does_not_change_invalidations(seed: int) -> None:
     """The same history in two worlds, one of which never prunes: in both, every member applies what was issued while it lived."""
 

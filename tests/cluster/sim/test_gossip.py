@@ -9,7 +9,7 @@ from agent.cluster.gossip.messages import Delta, Item, NodeDelta, encode
 from agent.cluster.gossip.nodes import Limits
 from tests.cluster.sim.gossip import invalidations
 from tests.cluster.sim.gossip_net import Net
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 
 @pytest.mark.slow
@@ -22,7 +22,7 @@ def test_invalidations_reach_a_large_lan_in_time(loss: float, seed: int) -> None
     assert stats["marked stale"] == 0
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(3)))
+@pytest.mark.parametrize("seed", sampled(range(3)))
 def test_every_miss_is_repaired_through_heavy_loss(seed: int) -> None:
     net = Net(40, seed, loss=0.4)
     for number in range(30):
@@ -32,7 +32,7 @@ def test_every_miss_is_repaired_through_heavy_loss(seed: int) -> None:
 
 
 @pytest.mark.parametrize("stragglers", [0.0, pytest.param(0.05, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("seed", sampled_seeds(range(4)))
+@pytest.mark.parametrize("seed", sampled(range(4)))
 def test_each_missed_invalidation_is_applied_or_covered_by_stale_marks(seed: int, stragglers: float) -> None:
     """The core guarantee, under rings of 8, changing partitions and a dying origin.
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from agent.consensus.pbft.core import Pbft
 from agent.consensus.pbft.evidence import PROOFS
 from agent.consensus.pbft.replica_state import Diverged
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.consensus.adversaries import ADVERSARIES
 from tests.harness.consensus.byzantine_swarm import ByzantineScenario, Swarm, simulate
 from tests.simulators.consensus.oracle import Violation
@@ -49,7 +49,7 @@ def check(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("kind", ["nobody", *ADVERSARIES])
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_tolerates_one_byzantine_node_of_four(kind: str, seed: int) -> None:
     check(simulate(ByzantineScenario(seed, adversaries=() if kind == "nobody" else (kind,))))
 

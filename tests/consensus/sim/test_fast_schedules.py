@@ -9,7 +9,7 @@ from agent.consensus.machine.outcome import Outcome
 from agent.consensus.raft.config import RaftConfig
 from agent.consensus.raft.core import Raft
 from tests.consensus.sim.fast_mutants import MUTANTS
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.consensus.fast_swarm import CrashAfterFastCommit, FastService, FastSwarm, fast
 from tests.simulators.consensus import machine
 from tests.simulators.consensus.clients import ClientsConfig
@@ -37,7 +37,7 @@ def played(plan: ConsensusScenario, swarm: type[FastSwarm], kind: type[Raft] = R
     return service.fast
 
 
-@pytest.mark.parametrize("chunk", sampled_seeds(range(2)))
+@pytest.mark.parametrize("chunk", sampled(range(2)))
 def test_invariants_hold_under_random_faults(chunk: int) -> None:
     plans = [
         ConsensusScenario(seed=seed, clients=ClientsConfig(count=4, keys=3)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)

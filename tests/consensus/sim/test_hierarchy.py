@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from agent.consensus.hierarchy.core.representative import Representative
 from agent.consensus.replica.io import Changed, Persist, Stored
 from agent.consensus.replica.log import Entry, HardState
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.simulators.consensus.clients import Clients
 from tests.simulators.consensus.cores import RAFT_FAST, raft
 from tests.simulators.consensus.hierarchy import World
@@ -33,7 +33,7 @@ def no_cycles() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.parametrize("chunk", sampled_seeds(range(4)))
+@pytest.mark.parametrize("chunk", sampled(range(4)))
 def test_invariants_hold_within_and_across_regions(chunk: int) -> None:
     """Besides regional invariants: one global order, one leader per term, one vote per region and term, linearizable global and local
     histories, and eventual recovery.
@@ -85,7 +85,7 @@ def globally(world: World, region: Region, key: str, value: str) -> RecordingCal
     return asked
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, 7)))
+@pytest.mark.parametrize("seed", sampled(range(1, 7)))
 def test_partitioned_region_keeps_serving_local_state(seed: int) -> None:
     world = world_of(seed)
     engine, lonely = world.engine, world.regions[2]
@@ -124,7 +124,7 @@ def test_partitioned_region_keeps_serving_local_state(seed: int) -> None:
     assert {part_of(host).machine.digest() for host in world.hosts if part_of(host).applied == world.oracle.last_committed}
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, 5)))
+@pytest.mark.parametrize("seed", sampled(range(1, 5)))
 def test_new_region_leader_continues_as_the_same_member(seed: int) -> None:
     """Also for the leading region, which keeps its term, vote and log."""
     world = world_of(seed)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.consensus.raft.config import RaftConfig
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.simulators.consensus.cores import raft
 from tests.simulators.consensus.failover import measure
 from tests.simulators.consensus.nemesis import FEATURES
@@ -39,7 +39,7 @@ def run(plan: ConsensusScenario) -> Report:
         raise
 
 
-@pytest.mark.parametrize("chunk", sampled_seeds(range(CHUNKS)))
+@pytest.mark.parametrize("chunk", sampled(range(CHUNKS)))
 def test_invariants_hold_under_random_faults(chunk: int, no_cycles: None) -> None:
     """Each run checks invariants at every step, the client histories, and final recovery."""
     reports = [run(ConsensusScenario(seed)) for seed in range(1 + chunk * CHUNK, 1 + (chunk + 1) * CHUNK)]

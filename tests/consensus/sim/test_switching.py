@@ -14,7 +14,7 @@ from agent.consensus.modes.core.epochs import Epochs
 from agent.consensus.modes.core.messages import EpochEnded, EpochMessage, EpochRequest
 from agent.consensus.replica import io
 from agent.consensus.replica.log import EPOCH, Entry, Recovered
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.consensus.switching_adversary import simulate_with_adversary
 from tests.simulators.byzantine.node import Node
 from tests.simulators.consensus.oracle import Violation
@@ -47,7 +47,7 @@ def check(group: Group) -> None:
 
 
 @pytest.mark.parametrize(("liar", "modes"), WAYS)
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_mode_switches_keep_invariants(liar: str, modes: tuple[int, ...], seed: int) -> None:
     check(simulate_with_adversary(SwitchingScenario(seed, modes), liar))
 
@@ -87,7 +87,7 @@ class Reading(Group):
         self.places.setdefault(entry.data, entry.index)
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_reads_are_linearizable_in_every_mode(seed: int) -> None:
     plan = SwitchingScenario(seed, (FAST, ORDERED, BYZANTINE, FAST, BYZANTINE), every_s=1.0, commands=200, good_s=15.0, partitions=8)
     group = simulate(plan, Reading)
@@ -133,7 +133,7 @@ def test_lagging_member_catches_up_across_epochs() -> None:
     check(group)
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, SEEDS + 1)))
+@pytest.mark.parametrize("seed", sampled(range(1, SEEDS + 1)))
 def test_model_proposals_cannot_break_safety(seed: int) -> None:
     """Proposes invalid, minimum and maximum values, with voters so distant that the minimum is below a round trip."""
     random = Random(seed)

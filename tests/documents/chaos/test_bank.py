@@ -200,7 +200,7 @@ def test_bank_on_the_charts_default_storage(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (2, 3))])
+@pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("regions", [["eu"], ["eu", "us"]], ids="+".join)
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 def test_bank(tmp_path, engine, regions, seed):

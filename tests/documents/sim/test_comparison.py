@@ -10,7 +10,7 @@ from pilotfish import Update
 from tests.documents.sim.test_collection import count_up
 from tests.documents.sim.test_replication import erase
 from tests.documents.sim.world import World
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.documents.edits import random_edit
 
 KEYS = [DocumentKey(collection, f"ann/{number}") for collection in ("notes", "saves") for number in range(2)]
@@ -154,7 +154,7 @@ def test_removed_rows_that_return_are_not_spread(world, is_erased):
     assert us.read(KEY) == eu.read(KEY) == ({} if is_erased else {"count": 3})
 
 
-@pytest.mark.parametrize("world", sampled_seeds(range(6)), indirect=True)
+@pytest.mark.parametrize("world", sampled(range(6)), indirect=True)
 def test_traffic_and_faults_cause_no_report(world):
     world.start("ap/1")
     random, nodes = world.random, list(world.nodes.values())

@@ -11,7 +11,7 @@ from agent.documents.replication.snapshot_reader import RANGE_DOCUMENTS, stored_
 from agent.documents.store import JOINING
 from pilotfish import Update
 from tests.documents.sim.world import World
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 KEYS = [DocumentKey(collection, f"user-{number % 2}/{number}") for collection in ("notes", "saves") for number in range(24)]
 
@@ -40,7 +40,7 @@ def is_installing(node):
     return any(partition.is_installing for partition in node.store.owned.values())
 
 
-@pytest.mark.parametrize("world", sampled_seeds(range(6)), indirect=True)
+@pytest.mark.parametrize("world", sampled(range(6)), indirect=True)
 def test_copy_resumes_after_crashes_and_is_hidden_until_complete(world):
     eu, crashes = world.nodes["eu/1"], 0
     for name in ("us/1", "us/2"):

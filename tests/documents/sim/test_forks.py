@@ -8,7 +8,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Update
 from tests.documents.sim.world import World
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.documents.edits import random_edit
 
 CHAT = DocumentKey("c", "ann/chat")
@@ -103,7 +103,7 @@ def test_erasures_of_both_branches_are_carried_out(tmp_path):
                 assert unconfirmed(node.store.replica(partition), subject, node.replicator.roster.active()) == []
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(12)))
+@pytest.mark.parametrize("seed", sampled(range(12)))
 def test_three_regions_converge_under_faults(tmp_path, seed):
     keys = [CHAT, NOTE, DocumentKey("c", "bob/chat")]
     with World(tmp_path, seed, shared=("eu",)) as world:

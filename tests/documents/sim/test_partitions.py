@@ -8,7 +8,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import PARTITIONS, assign, partition_of, place
 from pilotfish import Update
 from tests.documents.sim.world import World
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 NAMES = ("eu/1", "eu/2", "us/1", "us/2", "ap/1")
 REGIONS = ("eu", "us", "ap")
@@ -89,7 +89,7 @@ def fleet(tmp_path, request):
         yield world
 
 
-@pytest.mark.parametrize("fleet", sampled_seeds(range(12)), indirect=True)
+@pytest.mark.parametrize("fleet", sampled(range(12)), indirect=True)
 def test_faults_lose_no_write_and_keep_causes_first(fleet):
     clients = Clients(fleet)
     delays = {(source, target): fleet.random.choice((0.02, 0.02, 0.3, 0.9)) for source in NAMES for target in NAMES}
@@ -126,7 +126,7 @@ def test_paused_owner_cannot_commit_after_a_takeover(fleet):
     assert [fleet.owner(region, key).read(key) for region in REGIONS] == [{"count": 11}] * 3
 
 
-@pytest.mark.parametrize("fleet", sampled_seeds(range(4)), indirect=True)
+@pytest.mark.parametrize("fleet", sampled(range(4)), indirect=True)
 def test_failover_recovers_what_any_replica_received(fleet):
     """One owner's writes reach the other regions. They depend on the other owner's, which are lost, and must not wait forever."""
     clients = Clients(fleet, ("eu",))

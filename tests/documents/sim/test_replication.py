@@ -13,7 +13,7 @@ from agent.documents.replication import sender
 from agent.documents.storage import sqlite
 from pilotfish import Update
 from tests.documents.sim.world import World
-from tests.harness.budget import examples, sampled_seeds
+from tests.harness.budget import examples, sampled
 from tests.harness.documents.edits import random_edit
 
 LEDGER = DocumentKey("public", "ledger")
@@ -46,7 +46,7 @@ def inject_fault(world):
             world.nodes[name].skew = random.uniform(-3600, 3600)
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(16)))
+@pytest.mark.parametrize("seed", sampled(range(16)))
 def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(sender, "BATCH_BYTES", 2000)
     with World(tmp_path, seed, history=2.0, collections={"private": DocumentCollection(regions=("eu", "us"))}) as world:
@@ -85,7 +85,7 @@ def test_faults_lose_no_acknowledged_write(tmp_path, monkeypatch, seed):
             assert node.rows() == [row for row in rows if name != "ap/1" or row[0] == "public"]
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(6)))
+@pytest.mark.parametrize("seed", sampled(range(6)))
 def test_erasure_under_faults_spares_later_writes(tmp_path, seed):
     with World(tmp_path, seed, history=1.0) as world:
         for name in NAMES:

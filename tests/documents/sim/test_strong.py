@@ -14,7 +14,7 @@ from agent.documents.replica import Write
 from agent.documents.replication.core.partitions import partition_of
 from agent.runtime.api.errors import ApiError
 from tests.documents.sim.services import Simulation
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.simulated_loop import SimulatedLoop
 
 ITEMS = 20
@@ -65,7 +65,7 @@ def simulate(folder, seed):
         return runner.run(sell(folder / str(seed), seed))
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, 13)))
+@pytest.mark.parametrize("seed", sampled(range(1, 13)))
 def test_no_item_is_sold_twice(tmp_path, seed):
     sales = simulate(tmp_path, seed)
     assert 0 < len(sales) == len(set(sales))

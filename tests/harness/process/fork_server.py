@@ -1,8 +1,7 @@
 """A fork server that starts agents with their modules already imported, which saves most of the start-up time.
 
 Each fork behaves like a fresh ``python -m agent``: it has its own environment, working directory and arguments, and exits through the
-normal interpreter shutdown. The server imports `LIBRARIES`, the agent and its `FEATURES`. When the full suite tests the checkout's
-sources, each fork imports the agent itself, so that a feature that relies on another's imports fails there.
+normal interpreter shutdown. The server imports `LIBRARIES`, the agent and its `FEATURES`.
 
 The checkout and the installed build each have their own server.
 """
@@ -226,10 +225,8 @@ def _become(order: dict[str, Any]) -> None:
 
 def _preload() -> None:
     sys.path[0] = os.getcwd()
-    modules = list(LIBRARIES)
-    if not _is_full_suite() or Path.cwd() != ROOT:
-        modules += ["agent.cli.main", "agent.cli.commands.agent", "agent.admin.server"]
-        modules += [f"agent.features.{name}.feature" for name in FEATURES]
+    modules = [*LIBRARIES, "agent.cli.main", "agent.cli.commands.agent", "agent.admin.server"]
+    modules += [f"agent.features.{name}.feature" for name in FEATURES]
     for name in modules:
         importlib.import_module(name)
 

@@ -19,7 +19,6 @@ from tests.across.containers.cluster import TIMEOUT, apply
 from tests.across.containers.shell import eventually, run
 from tests.harness.access import token
 
-pytestmark = pytest.mark.nightly
 HOST = "game-0.game.games.svc"
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
 STORAGE = {"existingClaim": "backups", "tokenSecret": "backup"}

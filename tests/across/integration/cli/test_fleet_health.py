@@ -19,7 +19,6 @@ from tests.harness.wait import wait_until
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.nightly,
     pytest.mark.timeout(1500),
     pytest.mark.xdist_group("browser"),
     pytest.mark.skipif(chromium() is None, reason="Chromium is not installed"),

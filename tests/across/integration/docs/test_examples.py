@@ -90,10 +90,3 @@ def test_lock_example_on_the_development_configuration():
         environ = {**os.environ, "PILOTFISH_API": f"{host}:15030"}
         output = subprocess.check_output([sys.executable, "-c", example], env=environ, text=True, timeout=60)
     assert "step 2 with token" in output and "held by" in output
-
-
-def test_readme_manager_example(tmp_path):
-    (program,) = blocks(ROOT / "README.md", "python")
-    environ = {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'sdk'}"}
-    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environ, text=True)
-    assert "95" in output

@@ -1,6 +1,6 @@
 """Nobody gets another's private page, and an invalidated value never comes back: seeded users, changes and faults against real agents.
 
-`COHERENCE_SEEDS=10` runs ten schedules. The nightly test undoes one rule at a time, and requires the check to notice.
+`COHERENCE_SEEDS=10` runs ten schedules. Another test undoes one rule at a time, and requires the check to notice.
 """
 
 import tempfile
@@ -210,7 +210,6 @@ BUGS = {
 
 
 @pytest.mark.slow
-@pytest.mark.nightly
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_campaign_finds_each_undone_rule(bug, tmp_path, monkeypatch):
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")  # compiled modules cannot be patched
@@ -246,7 +245,6 @@ EVENT_BUGS = {
 
 
 @pytest.mark.slow
-@pytest.mark.nightly
 @pytest.mark.parametrize("bug", EVENT_BUGS)
 def test_an_event_finds_its_undone_rule(bug, tmp_path, monkeypatch):
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")
@@ -255,7 +253,6 @@ def test_an_event_finds_its_undone_rule(bug, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.nightly
 def test_the_campaign_finds_a_timeout_too_short_for_l3(tmp_path, monkeypatch):
     monkeypatch.setenv("PILOTFISH_TEST_BUILD", "source")
     with pytest.raises(AssertionError, match="follow the stream"):

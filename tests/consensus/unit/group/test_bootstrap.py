@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from agent.cluster.gossip.facts import VOTER, MemberInfo
 from agent.consensus.bootstrap import PROMISE_S, Bootstrap
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 SETTLE_S = 1.0
 
@@ -114,7 +114,7 @@ def test_unfulfilled_promise_is_withdrawn_under_a_new_id() -> None:
     assert agents.ids["a"] != before
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(200), quick=20))
+@pytest.mark.parametrize("seed", sampled(range(200), quick=20))
 def test_no_agent_bootstraps_two_groups_under_any_visibility(seed: int) -> None:
     """Views change at random and agents lose their ids; no two bootstrapped groups share a voter."""
     rng = random.Random(seed)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["sqlite", "postgres", pytest.param("mixed", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("engine", ["sqlite", "postgres", "mixed"])
 @pytest.mark.parametrize("seed", os.environ.get("RESTORE_SEEDS", "1").split(","))
 def test_exactly_the_expected_data_survives(tmp_path, engine, seed):
     with TwoRegions(tmp_path, engine) as deployment:

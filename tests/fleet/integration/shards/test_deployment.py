@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from agent.core.placement.slots import slot_of
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.coordinator.chat_pods import SHARDS, ChatFleet, EventStream
 from tests.harness.coordinator.chat_users import Endpoints, Users, caller_at
 from tests.harness.coordinator.other_services.gateways import GatewayEvents
@@ -244,7 +244,7 @@ def kube(tmp_path):
 
 
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize("seed", sampled_seeds(range(4)))
+@pytest.mark.parametrize("seed", sampled(range(4)))
 def test_users_notice_only_crashes_and_failing_canaries(seed, kube, tmp_path):
     random = Random(seed)
     api = {"server": kube.url, "token_file": f"{tmp_path}/token", "authorities": f"{tmp_path}/kubernetes.pem"}

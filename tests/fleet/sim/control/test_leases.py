@@ -4,10 +4,10 @@ import pytest
 
 from agent.fleet.control.core import lease
 from tests.fleet.sim.control.world import World
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 
-@pytest.mark.parametrize("first", sampled_seeds(range(0, 60, 20)))
+@pytest.mark.parametrize("first", sampled(range(0, 60, 20)))
 def test_lease_expires_before_the_agent_is_declared_dead(first: int) -> None:
     deaths = 0
     for seed in range(first, first + 20):

@@ -9,7 +9,7 @@ import pytest
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.http import mux_frames as frames
 from agent.proxy.mux.session import URGENT_ROOM_BYTES, MuxSession
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 
 class Link:
@@ -154,7 +154,7 @@ class Rig:
             pass
 
 
-@pytest.mark.parametrize("seed", [*range(10), *sampled_seeds(range(10, 200))])
+@pytest.mark.parametrize("seed", [*range(10), *sampled(range(10, 200))])
 def test_streams_deliver_their_bytes_in_order_and_leave_nothing_behind(seed, monkeypatch):
     clock = itertools.count(step=10.0 ** -(2 + seed % 4))  # windows grow with the rate, so a real clock would make a seed unrepeatable
     monkeypatch.setattr("agent.proxy.mux.stream.perf_counter", clock.__next__)

@@ -13,7 +13,7 @@ from openai import AsyncOpenAI, BadRequestError
 
 from pilotfish import AsyncSidecar, Conflict, TooLarge
 from pilotfish.adapters.openai_agents import PilotfishSession
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 NAMES = [
     ("VXNlcjo0Mg==", "VXNlcjo0Mg==/a b?#%2F"),
@@ -134,7 +134,7 @@ class Application:
         return [*results, *self.provider.prompts, await self.session.get_items()]
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(1, 13)))
+@pytest.mark.parametrize("seed", sampled(range(1, 13)))
 def test_runs_agree_with_sqlite(address, seed):
     user, conversation = NAMES[seed % len(NAMES)]
 

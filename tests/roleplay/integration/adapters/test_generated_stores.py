@@ -13,7 +13,7 @@ from langgraph.store.sqlite import SqliteStore
 
 from pilotfish import SidecarError
 from pilotfish.adapters.langgraph import PilotfishStore
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 
 
 @dataclass
@@ -69,7 +69,7 @@ def comparable(result):
     return result and list(map(comparable, result))
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(8)))
+@pytest.mark.parametrize("seed", sampled(range(8)))
 def test_a_store_agrees_with_sqlite(sidecar, seed):
     random = Random(seed)
     workers = [PilotfishStore(sidecar, f"generated{seed}", user_at=0) for _ in range(2)]
@@ -85,7 +85,7 @@ def test_a_store_agrees_with_sqlite(sidecar, seed):
             theirs.conn.execute("UPDATE store SET updated_at = datetime(updated_at, '-1 day')")  # its times are whole seconds
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(4)))
+@pytest.mark.parametrize("seed", sampled(range(4)))
 def test_where_langgraphs_stores_disagree_the_results_stay_fixed(sidecar, seed):
     """`$ne` matches a missing field, "10" is above "9", and a namespace's children follow it, all as in `InMemoryStore`."""
     random = Random(seed)

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from tests.harness.agent import AgentProcess
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.chat_clients.endpoint import Endpoint
 from tests.harness.chat_clients.player import play
 from tests.harness.chat_clients.presets import random_preset
@@ -24,7 +24,7 @@ def agent(model, tmp_path_factory):
         yield process
 
 
-@pytest.mark.parametrize("seed", sampled_seeds(range(100), quick=8))
+@pytest.mark.parametrize("seed", sampled(range(100), quick=8))
 def test_what_was_said_is_stored_and_nothing_else(agent, model, seed):
     random = Random(seed)
     with Endpoint(agent.addresses["api"][0], model, f"user{seed}") as endpoint:

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.chat_clients.client import model_says, system_says, user_says
 from tests.harness.chat_clients.memory_store import PERSONA, MemoryStore
 
@@ -43,7 +43,7 @@ def chat_of(random, length):
 
 
 @pytest.mark.parametrize("client", ["whole", "window", "named whole", "named window", "named newest"])
-@pytest.mark.parametrize("seed", sampled_seeds(range(12), quick=3))
+@pytest.mark.parametrize("seed", sampled(range(12), quick=3))
 def test_each_chat_is_one_conversation_with_all_its_messages(seed, client):
     random = Random(seed)
     store = MemoryStore()

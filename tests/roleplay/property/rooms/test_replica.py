@@ -16,10 +16,10 @@ from agent.documents.yjs.messages import Kind, decode, encode
 from agent.documents.yjs.replica import Replica, load
 from agent.documents.yjs.restore import restoring
 from agent.documents.yjs.update import merge, parse
-from tests.harness.budget import sampled_seeds
+from tests.harness.budget import sampled
 from tests.harness.rooms.yjs import Yjs
 
-SEEDS = sampled_seeds(range(1, 13))
+SEEDS = sampled(range(1, 13))
 
 
 @pytest.fixture(scope="module")

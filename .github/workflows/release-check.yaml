@@ -1,9 +1,7 @@
-# Runs the slow suites whole. `.ci/run` and `make release-check` run only parts of them.
-name: nightly
+# Runs the stages of `make release-check` side by side, on request.
+name: release-check
 
 on:
-  schedule:
-    - cron: "17 2 * * *"
   workflow_dispatch:
 
 permissions:
@@ -18,12 +16,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets:
-          - test-all ARGS=--strict-skips
-          - dist test-wheel ARGS=--strict-skips
-          - compat test-kubernetes ARGS=--strict-skips
-          - test-containers COMPILE=1 ARGS=--strict-skips
-          - compare-released test-released
+        stages:
+          - site dist test-proxy test-cache test-cluster
+          - dist test-consensus test-documents test-database
+          - dist test-fleet test-roleplay
+          - dist test-across
+          - compare-released test-released test-kubernetes
+          - dist test-containers
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
@@ -31,6 +30,9 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests install the last release
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15" # for the README's examples
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
@@ -46,4 +48,4 @@ jobs:
       # Tests need root for network namespaces, and run servers from the checkout as other users.
       - run: |
           chmod o+x "$HOME"
-          sudo env "PATH=$PATH" make system-packages ${{ matrix.targets }}
+          sudo env "PATH=$PATH" make system-packages release-check ARGS="${{ matrix.stages }}"
