@@ -1,1 +1,1 @@
-"""Protocol logic and algorithms without I/O. Callers supply time and randomness."""
+"""Logic without I/O that several subsystems share. Callers supply time and randomness."""

@@ -1,6 +1,6 @@
-"""A replicated store of documents. Its applications (`chat`, `rooms`, `scenes`, `events`) lie above it, and use it through `interface`.
+"""A store of documents that replicates between regions and merges concurrent changes, on SQLite or PostgreSQL.
 
-Each layer imports only those below it, which `.importlinter` enforces:
+**The path of a write** leads down this table. Each layer imports only those below it, which `.importlinter` enforces:
 
 | Layer | Job | Runs on |
 |---|---|---|
@@ -14,5 +14,16 @@ Each layer imports only those below it, which `.importlinter` enforces:
 | `replica`, `store` | Apply an edit with the CRDTs of `agent.documents.crdt`, and log it as a change | The storage thread |
 | `storage` | The SQL of both engines | Any thread but the event loop's |
 
-Everything that the storage thread calls may block. `docs/internals/document-replication.md` explains the protocols.
+Everything that the storage thread calls may block. `destinations` delivers events to webhooks, brokers and search indexes.
+docs/internals/document-replication.md explains the protocols.
+
+**Invariants.**
+
+- Each of the 32 partitions has one owner in a region, and a former owner's commit fails.
+- Nothing is acknowledged, shown or replicated before its commit.
+- Changes apply in causal order, and replicas that have the same changes hold the same documents.
+- Only `migrations` knows the formats of earlier releases.
+
+**Interface.** Chat, rooms and scenes use `interface`, the keys, and the data types in `crdt` and `yjs`. Events follow `changes`. Cells and
+backups, which move stored data, also use the lower layers.
 """

@@ -1,6 +1,6 @@
 """The optional C module that moves the data path's bytes. Each of its parts has a Python equivalent, which runs without it.
 
-- Sockets (`runtime/batched_socket.py`) reads all busy sockets in one batch, and sends the batch's small writes at its end. Its equivalent
+- Sockets (`proxy/batched_socket.py`) reads all busy sockets in one batch, and sends the batch's small writes at its end. Its equivalent
   is uvloop.
 - TLS (`runtime/tls/transport.py`) lets OpenSSL read and write bytes objects directly, without the copies of `ssl.MemoryBIO`.
 - HTTP/2 (`runtime/http2/engine.py`) reports a read's DATA frames as one event for each stream, and copies a body only once. Its equivalent

@@ -1,1 +1,1 @@
-"""I/O for the protocol cores: sockets, disks, timers, logging and clients of external services."""
+"""I/O that several subsystems share: sockets, TLS, the API server, the peer transport, files, timers and logging."""

@@ -1,7 +1,7 @@
 """Redis key names, and the binary layout of record headers and leases. `scripts` implements the same layout in Lua.
 
-A record starts with four bytes (0xD0, format, flags, reserved), followed by its version in the `core.objects.version` layout. While a lease
-is held, the key's value is:
+A record starts with four bytes (0xD0, format, flags, reserved), followed by its version in the `agent.cache.objects.core.version` layout.
+While a lease is held, the key's value is:
 
     0   0xD1
     1   token, u64 big-endian

@@ -2,7 +2,7 @@
 
 Each connection enables tracking when it opens, and precedes cacheable reads with CLIENT CACHING YES. The server then sends one invalidation
 on that connection when the key changes, expires, is evicted or migrates. Default mode reports only keys that were read, whereas broadcast
-mode would send every write to every agent. `core.objects.guards` decides which copies are valid.
+mode would send every write to every agent. `agent.cache.objects.core.guards` decides which copies are valid.
 """
 
 import asyncio

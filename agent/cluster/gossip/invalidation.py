@@ -36,7 +36,7 @@ from agent.cluster.gossip.waits import Wait, Waits
 FENCE: Final = "fence"
 """Invalidates nothing. It only checks which members have applied its `after` context."""
 OBJECT_KINDS: Final = ("object", "objects")
-"""Object cache kinds. `core.objects.invalidation` defines their host and value."""
+"""Object cache kinds. `agent.cache.objects.core.invalidation` defines their host and value."""
 KINDS: Final = ("url", "prefix", "host", "tag", "service", "all", *OBJECT_KINDS, FENCE)
 LIVES: Final = 2
 """Generations tracked per origin."""

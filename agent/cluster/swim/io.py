@@ -1,4 +1,4 @@
-"""Inputs and effects of the membership core, executed by `runtime/driver.py` and the simulator.
+"""Inputs and effects of the membership core, executed by `transport/driver.py` and the simulator.
 
 The host calls `step(now, input)`, executes the effects in order, and calls `step(now, Wake())` by `next_wake()`. A stream carries one
 request and at most one response (in memberlist: push/pull, the fallback ping and user data).
@@ -70,7 +70,7 @@ class Broadcast(Struct, frozen=True, gc=False):
 
     It is not forwarded automatically. Receivers get a `Deliver` and rebroadcast it if needed, as in memberlist and Serf. A non-empty `key`
     replaces a queued broadcast with the same key. `foreign` omits our marker, for members that run another program (see
-    `core/swim/serf.py`). Raises ValueError if the payload does not fit a packet.
+    `serf.py`). Raises ValueError if the payload does not fit a packet.
     """
 
     payload: bytes

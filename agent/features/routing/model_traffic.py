@@ -9,9 +9,9 @@ from agent.proxy.datapath import DataPath
 from agent.proxy.inference.core.server_load import ServerLoad
 from agent.proxy.inference.core.service import ModelService, model_service
 from agent.proxy.inference.core.summary import ModelReport, RateWindow, summarize
-from agent.proxy.inference.server_poller import ServerPolling
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.predictive.cluster import PredictiveCluster
+from agent.proxy.upstream.server_poller import ServerPolling
 
 REPORTS_MAX: Final = 32
 

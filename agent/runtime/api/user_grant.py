@@ -1,4 +1,4 @@
-"""What a user token allows. `browser/tokens.py` signs and verifies it."""
+"""What a user token allows. `roleplay/browser/tokens.py` signs and verifies it."""
 
 from typing import Annotated, Final, Literal, NamedTuple
 

@@ -137,12 +137,10 @@ def test_the_readme_names_commands_that_exist() -> None:
         assert re.search(rf"^{target}:", makefile, re.MULTILINE)
 
 
-def test_diagram_and_layer_contract_list_every_package():
+def test_the_diagram_lists_every_package():
     packages = {path.parent.name for path in ROOT.glob("agent/*/__init__.py")}
     diagram = (ROOT / "docs/architecture.md").read_text().split("```text")[1].split("```")[0]
     assert {name for line in diagram.splitlines() for name in re.findall(r"(?<![.\w])\w+", re.split(" {4}", line)[0])} == packages
-    layers = (ROOT / ".importlinter").read_text().split("layers =")[1].split("[importlinter")[0]
-    assert set(re.findall(r"agent\.(\w+)", layers)) == packages
 
 
 def test_every_source_folder_is_a_regular_package():

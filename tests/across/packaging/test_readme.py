@@ -127,8 +127,9 @@ def test_the_character_remembers_an_earlier_chat(reader):
     agent, tell, ask = reader.commands("completions.yaml")
     with ScriptedModel() as model:
         config = reader.home / "config/completions.yaml"
-        config.write_text(config.read_text().replace(f"{reader.host}:8080", model.address))
-        reader.start_agent(f"PILOTFISH_API_LISTEN={reader.host}:15030 {agent}")
+        shipped = config.read_text().replace(f"{reader.host}:8080", model.address)
+        config.write_text(f"{shipped}api: {{ listen: '{reader.host}:15030' }}\n")
+        reader.start_agent(agent)
         assert '"choices"' in reader.run(tell)
         assert '"choices"' in reader.run(ask)
         assert "My sister is called Liv." in model.recalled

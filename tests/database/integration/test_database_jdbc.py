@@ -43,7 +43,7 @@ def results(url):
 def test_calls_in_every_syntax_match_an_unsharded_server(server, tmp_path):
     require_program("javac")
     if not DRIVER.exists():
-        pytest.skip("pgjdbc is not installed: run `make test-all`")
+        pytest.skip("pgjdbc is not installed: run `make test-tools-slow`")
     plain_url = server.create_database("jdbc")
     server.query(SCHEMA + ROWS, database="jdbc")
     expected = results(plain_url)

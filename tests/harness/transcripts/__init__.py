@@ -1,4 +1,4 @@
-"""Dialogues with protocol cores that a person can read: what is said to a core, and what it does.
+"""Readable dialogues with the protocol cores: each input, and the effects that follow.
 
-`python -m tests.harness.transcripts --rewrite` writes what the cores do now into the files; the difference is then to be reviewed.
+`python -m tests.harness.transcripts --rewrite` writes the cores' present behaviour into the files. Review the difference.
 """
