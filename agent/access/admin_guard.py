@@ -1,7 +1,6 @@
-"""Authorizes admin API requests. A route that is not listed here needs the admin role."""
+"""Authorizes admin API requests. A request needs its route's role, or the admin role if it has no route."""
 
 from collections.abc import Callable
-from typing import Final
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -10,29 +9,23 @@ from agent.access.audit import AuditLog
 from agent.access.local_caller import is_local_caller
 from agent.access.policy import Policy
 from agent.admin.api import RequestError
-from agent.core.access import RequiredGrant
+from agent.admin.router import find_route
+from agent.core.access import Operation, RequiredGrant
 from agent.fleet.coordinator.access_control import ANONYMOUS, CALLER, Caller
 from agent.runtime.api.errors import ApiError
-
-PUBLIC: Final = {"/healthz", "/readyz", "/readyz/outbound", "/", "/ui/{name}"}
-VIEWS: Final = {
-    *("/metrics", "/config", "/clusters", "/cache", "/routes", "/status", "/plugins", "/debug/loop", "/openapi.json"),
-    *("/why", "/why/recent"),
-    *("/cluster", "/cluster/members", "/cluster/wan", "/cluster/holders", "/cluster/health", "/cluster/keys", "/cluster/events"),
-    *("/cluster/mesh", "/cluster/cache", "/insights", "/prefetch"),
-    *("/consensus", "/consensus/members", "/consensus/mode", "/consensus/limits", "/consensus/regions"),
-}
-REPORTS: Final = {"/load", "/objectives", "/route"}
-"""Applications call these routinely, so they are not audited."""
-OPERATIONS: Final = {"/cache/purge", "/reload", "/withdraw", "/drain", "/cluster/ping", "/consensus/transfer", "/consensus/snapshot"}
+from agent.runtime.routes import Route
 
 
-def _need(method: str, path: str) -> RequiredGrant:
-    if method == "GET" and path in VIEWS:
-        return RequiredGrant("admin", "read", path.encode(), role="viewer")
-    if method == "POST" and (path in REPORTS or path in OPERATIONS):
-        return RequiredGrant("admin", "write", path.encode(), role="agent" if path in REPORTS else "operator")
-    return RequiredGrant(None)
+async def _need(request: web.Request, route: Route | None) -> RequiredGrant:
+    """A grant on the path can stand in for every role but admin."""
+    if route is None:
+        return RequiredGrant(None)
+    if route.admits_local_callers and await is_local_caller(request):
+        return RequiredGrant(None, role="anyone")
+    if route.role == "admin":
+        return RequiredGrant(None)
+    operation: Operation = "read" if route.method == "GET" else "write"
+    return RequiredGrant("admin", operation, request.path.encode(), role=route.role)
 
 
 class AdminGuard:
@@ -43,19 +36,16 @@ class AdminGuard:
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        method = "GET" if request.method == "HEAD" else request.method
-        resource = request.match_info.route.resource
-        if method == "GET" and resource is not None and resource.canonical in PUBLIC:
+        route = await find_route(request)
+        if route is not None and route.role == "anyone":
             return await handler(request)
-        need = _need(method, request.path)
-        if method == "POST" and request.path == "/withdraw" and await is_local_caller(request):
-            need = RequiredGrant(None, role="anyone")  # the pod's preStop hook has no credentials
+        need = await _need(request, route)
         try:
             caller = request[CALLER] = self._check(request, need)
         except ApiError as error:
             headers = {"WWW-Authenticate": "Bearer"} if error.status == 401 else None
             return web.json_response({"error": error.detail}, status=error.status, headers=headers)
-        if method == "GET":
+        if request.method in ("GET", "HEAD"):
             self._reading[id(request)] = request, need
         status = None
         try:
@@ -67,7 +57,7 @@ class AdminGuard:
             raise
         finally:
             self._reading.pop(id(request), None)
-            if need.role not in ("viewer", "agent"):
+            if need.role not in ("viewer", "agent"):  # their requests are routine
                 self._audit.allowed(caller, request.remote or "", _action(request), status)
 
     def close_revoked_streams(self) -> None:

@@ -16,7 +16,13 @@ class RequestError(Exception):
 
 
 class AdminApi:
-    """A feature's admin handlers. Created with the admin server if the feature is enabled, and otherwise on the first request."""
+    """Admin handlers, each declared with a `Route`.
+
+    A feature's are created with the admin server if the feature is enabled, and otherwise on the first request.
+    """
+
+    allows_head = False
+    """Whether its GET routes also answer HEAD."""
 
     def __init__(self, agent: AgentContext) -> None:
         self.agent = agent

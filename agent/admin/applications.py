@@ -5,13 +5,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from agent.admin.api import error_response
+from agent.admin.api import AdminApi, error_response
 from agent.admin.responses import LoadTaken, PurgeAcks, Purged
+from agent.core.schema import COUNT, FLAG, NUMBER, TEXT, Named, fields, mapping
 from agent.core.units import quantity
-from agent.framework.context import AgentContext
 from agent.proxy.agent_state import LoadReport
 from agent.proxy.cache.purging import KINDS, purge, subject
 from agent.runtime.bodies import read_json
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.cluster.gossip.interfaces import PurgeResult
@@ -20,6 +21,24 @@ WAIT_S_MAX: Final = 60.0
 TTL_S_MAX: Final = 3_600.0
 METRICS_MAX: Final = 16
 METRIC: Final = re.compile(r"[A-Za-z_][0-9A-Za-z_]{0,63}")
+
+# The handlers parse these two bodies field by field.
+_DURATION: Final = {"anyOf": [NUMBER, TEXT]}
+_SHARE: Final = {"type": "number", "minimum": 0, "maximum": 1}
+_PURGE_FIELDS: Final = fields(
+    url_=TEXT,
+    prefix_=TEXT,
+    host_=TEXT,
+    tag_=TEXT,
+    service_=TEXT,
+    all_={"const": True},
+    soft_=FLAG,
+    cluster_=FLAG,
+    wait_=_DURATION,
+    after_=TEXT,
+)
+_PURGE: Final = Named("Purge", {**_PURGE_FIELDS, "oneOf": [{"required": [kind]} for kind in KINDS]})
+_LOAD: Final = Named("Load", fields(ai_=_SHARE, in_flight_=COUNT, queue_=COUNT, metrics_=mapping(NUMBER), ttl_=_DURATION))
 
 
 class InvalidBodyError(Exception):
@@ -51,30 +70,61 @@ class PurgeRequest:
             raise InvalidBodyError(f"{self.kind}: found {value!r}, expected {expected}: {error}") from None
 
 
-async def on_purge(agent: AgentContext, request: web.Request) -> web.Response:
-    """``POST /cache/purge``."""
-    try:
-        parsed = PurgeRequest(await body_of(request))
-    except InvalidBodyError as error:
-        return error_response(str(error))
-    count = purge(agent.path, parsed.kind, parsed.host, parsed.value, parsed.soft)
-    acks: PurgeAcks = {}
-    peers = agent.purge_broadcaster if parsed.cluster else None
-    try:
-        if peers is not None and (parsed.waits or parsed.after):
-            result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
-            acks = _format_result(result)
-        elif peers is not None:
-            acks["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
-        elif parsed.waits:
-            acks = PurgeAcks(acked=1, expected_acks=1, missing=[], early=[], context="")
-    except ValueError as error:
-        return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
-    remote_cache = agent.path.remote_cache
-    if parsed.waits and remote_cache is not None:
-        acks["missing"] += [f"tier {name}" for name in await remote_cache.flush_purges()]
-    response: Purged = {"purged": count, "soft": parsed.soft, **acks}
-    return web.json_response(response)
+class ApplicationsApi(AdminApi):
+    @Route(
+        "POST",
+        "/cache/purge",
+        "operator",
+        "Purge by url, prefix, host, tag, service or all, on every agent",
+        Purged,
+        errors=(400,),
+        body=_PURGE,
+    )
+    async def purge(self, request: web.Request) -> web.Response:
+        try:
+            parsed = PurgeRequest(await body_of(request))
+        except InvalidBodyError as error:
+            return error_response(str(error))
+        count = purge(self.agent.path, parsed.kind, parsed.host, parsed.value, parsed.soft)
+        acks: PurgeAcks = {}
+        peers = self.agent.purge_broadcaster if parsed.cluster else None
+        try:
+            if peers is not None and (parsed.waits or parsed.after):
+                result = await peers.purge_and_wait(parsed.kind, parsed.host, parsed.value, parsed.soft, parsed.wait_s, parsed.after)
+                acks = _format_result(result)
+            elif peers is not None:
+                acks["context"] = peers.purge(parsed.kind, parsed.host, parsed.value, parsed.soft)
+            elif parsed.waits:
+                acks = PurgeAcks(acked=1, expected_acks=1, missing=[], early=[], context="")
+        except ValueError as error:
+            return error_response(f"{count} responses were purged here, but the other agents cannot be notified: {error}")
+        remote_cache = self.agent.path.remote_cache
+        if parsed.waits and remote_cache is not None:
+            acks["missing"] += [f"tier {name}" for name in await remote_cache.flush_purges()]
+        response: Purged = {"purged": count, "soft": parsed.soft, **acks}
+        return web.json_response(response)
+
+    @Route("POST", "/load", "agent", "The application reports its own load", LoadTaken, errors=(400, 409), body=_LOAD)
+    async def load(self, request: web.Request) -> web.Response:
+        if not self.agent.load_listeners:
+            return error_response("cannot publish the load report: neither `cluster` nor `control` is configured", 409)
+        try:
+            body = await body_of(request)
+            ttl_s = _seconds(body, "ttl", 30.0, TTL_S_MAX)
+            ai = body.pop("ai", None)
+            if ai is not None and (isinstance(ai, bool) or not isinstance(ai, int | float) or not 0.0 <= ai <= 1.0):
+                raise InvalidBodyError(f"ai: found {ai!r}, expected a share from 0 to 1")
+            in_flight, queue = _count(body, "in_flight"), _count(body, "queue")
+            metrics = _metrics(body)
+            if body:
+                raise InvalidBodyError(f"found {sorted(body)}, expected ai, in_flight, queue, metrics, ttl")
+            if ai is None and in_flight is None and queue is None and not metrics:
+                raise InvalidBodyError("found nothing, expected at least one of ai, in_flight, queue, metrics")
+        except InvalidBodyError as error:
+            return error_response(str(error))
+        for listener in self.agent.load_listeners:
+            listener(LoadReport(float(ai) if ai is not None else None, in_flight, queue, metrics, ttl_s))
+        return web.json_response(LoadTaken(accepted=True, ttl_s=ttl_s))
 
 
 def _format_result(result: PurgeResult) -> PurgeAcks:
@@ -90,29 +140,6 @@ def _format_result(result: PurgeResult) -> PurgeAcks:
         fields["regions"] = {name: {"acked": each.acked, "expected_acks": each.of} for name, each in result.regions.items()}
         fields["unreachable"] = list(result.unreachable)
     return fields
-
-
-async def on_load(agent: AgentContext, request: web.Request) -> web.Response:
-    """``POST /load``."""
-    if not agent.load_listeners:
-        return error_response("cannot publish the load report: neither `cluster` nor `control` is configured", 409)
-    try:
-        body = await body_of(request)
-        ttl_s = _seconds(body, "ttl", 30.0, TTL_S_MAX)
-        ai = body.pop("ai", None)
-        if ai is not None and (isinstance(ai, bool) or not isinstance(ai, int | float) or not 0.0 <= ai <= 1.0):
-            raise InvalidBodyError(f"ai: found {ai!r}, expected a share from 0 to 1")
-        in_flight, queue = _count(body, "in_flight"), _count(body, "queue")
-        metrics = _metrics(body)
-        if body:
-            raise InvalidBodyError(f"found {sorted(body)}, expected ai, in_flight, queue, metrics, ttl")
-        if ai is None and in_flight is None and queue is None and not metrics:
-            raise InvalidBodyError("found nothing, expected at least one of ai, in_flight, queue, metrics")
-    except InvalidBodyError as error:
-        return error_response(str(error))
-    for listener in agent.load_listeners:
-        listener(LoadReport(float(ai) if ai is not None else None, in_flight, queue, metrics, ttl_s))
-    return web.json_response(LoadTaken(accepted=True, ttl_s=ttl_s))
 
 
 async def body_of(request: web.Request) -> dict[str, Any]:

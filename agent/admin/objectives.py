@@ -6,11 +6,12 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta, Struct
 
-from agent.admin.api import error_response
+from agent.admin.api import AdminApi, error_response
 from agent.admin.responses import ObjectivesAccepted
 from agent.fleet.control.core.health import Milliseconds, Percentage, PerformanceTargets
-from agent.framework.context import AgentContext, DeclaredObjectives
+from agent.framework.context import DeclaredObjectives
 from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
+from agent.runtime.routes import Route
 
 TTL_S: Final = 300.0
 """A declaration expires, so that the objectives go when the application no longer has them."""
@@ -26,18 +27,20 @@ class Objectives(Struct, frozen=True, forbid_unknown_fields=True):
     """This and the hit rate are targets in the console, and raise no alerts."""
 
 
-async def on_objectives(agent: AgentContext, request: web.Request) -> web.Response:
-    try:
-        declared = msgspec.json.decode(await request.read(), type=Objectives)
-    except (msgspec.MsgspecError, ValueError) as error:
-        return error_response(f"body: {error}")
-    availability = None if declared.availability is None else declared.availability / 100
-    latency_s = None if declared.latency_ms is None else max(bound for bound in LATENCY_BOUNDS_S if bound <= declared.latency_ms / 1000)
-    targets = PerformanceTargets(
-        min_availability=declared.availability,
-        max_latency_ms=declared.latency_ms,
-        target_cache_hit_rate=declared.cache_hit_rate,
-        max_replication_lag_ms=declared.replication_lag_ms,
-    )
-    agent.objectives = DeclaredObjectives(availability, latency_s, agent.loop.time() + TTL_S, targets)
-    return web.json_response(ObjectivesAccepted(ttl_s=TTL_S))
+class ObjectivesApi(AdminApi):
+    @Route("POST", "/objectives", "agent", "The application declares its objectives", ObjectivesAccepted, errors=(400,), body=Objectives)
+    async def declare(self, request: web.Request) -> web.Response:
+        try:
+            declared = msgspec.json.decode(await request.read(), type=Objectives)
+        except (msgspec.MsgspecError, ValueError) as error:
+            return error_response(f"body: {error}")
+        availability = None if declared.availability is None else declared.availability / 100
+        latency_s = None if declared.latency_ms is None else max(bound for bound in LATENCY_BOUNDS_S if bound <= declared.latency_ms / 1000)
+        targets = PerformanceTargets(
+            min_availability=declared.availability,
+            max_latency_ms=declared.latency_ms,
+            target_cache_hit_rate=declared.cache_hit_rate,
+            max_replication_lag_ms=declared.replication_lag_ms,
+        )
+        self.agent.objectives = DeclaredObjectives(availability, latency_s, self.agent.loop.time() + TTL_S, targets)
+        return web.json_response(ObjectivesAccepted(ttl_s=TTL_S))

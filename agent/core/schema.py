@@ -1,7 +1,7 @@
-"""Derives JSON schemas from request and response types, and builds OpenAPI operations."""
+"""Derives JSON schemas from request and response types."""
 
-from collections.abc import Container, Iterable
-from typing import Annotated, Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from collections.abc import Iterable
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -12,13 +12,23 @@ NUMBER: Final[Schema] = {"type": "number"}
 COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
 FLAG: Final[Schema] = {"type": "boolean"}
 ANYTHING: Final[Schema] = {"type": "object"}
-_IN_OPERATION_IDS: Final = str.maketrans({"/": "_", ".": "_", "{": None, "}": None})
 
 _FOR_BROWSERS: Final = "for browsers"
 
 T = TypeVar("T")
 ForBrowsers = Annotated[T, _FOR_BROWSERS]
 """Marks a field of a request body that user tokens may send. The route's browser rule must confine one that selects or attributes data."""
+
+
+class Named(NamedTuple):
+    """JSON whose OpenAPI schema is not simply that of one type, under the type's name."""
+
+    name: str
+    source: Any
+    """A type, a literal schema, or a tuple of alternatives."""
+    require: tuple[str, ...] = ()
+    """With `omit`, adapts a shared body type to one route."""
+    omit: tuple[str, ...] = ()
 
 
 def browser_fields(body: type[msgspec.Struct]) -> frozenset[str]:
@@ -80,19 +90,6 @@ def _derive(kind: Any, defaults_required: bool) -> Schema:
     return inline(root)
 
 
-def response_schemas(*kinds: type, **aliases: Any) -> dict[str, Schema]:
-    """Component schemas, named after the classes or the keywords."""
-    return {name: response_schema(kind) for name, kind in ({kind.__name__: kind for kind in kinds} | aliases).items()}
-
-
-def with_operation_ids(paths: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Name each operation after its method and path."""
-    return {
-        path: {method: {**one, "operationId": method + path.translate(_IN_OPERATION_IDS)} for method, one in methods.items()}
-        for path, methods in paths.items()
-    }
-
-
 def with_portable_arrays(node: Any) -> Any:
     """An equivalent copy of a document that client generators can read: they need an item schema, and refuse `items: false`."""
     if isinstance(node, list):
@@ -120,7 +117,7 @@ def fields(**properties: Schema) -> Schema:
     }
 
 
-def array(item: Schema) -> Schema:
+def array(item: Schema | Named) -> Schema:
     return {"type": "array", "items": item}
 
 
@@ -130,34 +127,3 @@ def mapping(item: Schema) -> Schema:
 
 def ref(name: str) -> Schema:
     return {"$ref": f"#/components/schemas/{name}"}
-
-
-def operation(
-    summary: str,
-    answers: dict[int, str],
-    query: dict[str, str] | None = None,
-    body: str = "",
-    path: dict[str, str] | None = None,
-    required: Container[str] = (),
-) -> dict[str, Any]:
-    """Build an OpenAPI operation.
-
-    `answers` maps each status to a schema name, or to comma-separated text content types. `query` and `path` describe the parameters,
-    and `required` names the query parameters without which the route refuses a request.
-    """
-    result: dict[str, Any] = {"summary": summary, "responses": {}}
-    for status, schema in answers.items():
-        content: Schema = {"application/json": {"schema": ref(schema)}}
-        if "/" in schema:
-            content = {kind: {"schema": TEXT} for kind in schema.split(",")}
-        result["responses"][str(status)] = {"description": schema, "content": content}
-    parameters: list[dict[str, Any]] = []
-    for key, description in (query or {}).items():
-        parameters.append({"name": key, "in": "query", "required": key in required, "description": description, "schema": TEXT})
-    for key, description in (path or {}).items():
-        parameters.append({"name": key, "in": "path", "required": True, "description": description, "schema": TEXT})
-    if parameters:
-        result["parameters"] = parameters
-    if body:
-        result["requestBody"] = {"required": True, "content": {"application/json": {"schema": ref(body)}}}
-    return result

@@ -47,6 +47,15 @@ class PeerPort(NamedTuple):
     """Whether the setting defaults to a free port outside a pod."""
 
 
+class AdminRoutes(NamedTuple):
+    """A feature's part of the admin API. Its routes exist even if the feature is disabled."""
+
+    prefix: str
+    """Every route is at or below this path. The first request for such a path imports the handlers of a disabled feature."""
+    handlers: str
+    """The `AdminApi` subclass, whose methods declare the routes."""
+
+
 class FeatureSpec(NamedTuple):
     """Everything a feature registers."""
 
@@ -77,14 +86,11 @@ class FeatureSpec(NamedTuple):
     ports: tuple[PeerPort, ...] = ()
     """The listeners that other agents dial. The injector exempts them from interception, and the chart's NetworkPolicies use them."""
 
-    admin: str = ""
-    """The `AdminApi` subclass."""
-    routes: Mapping[str, str] = MappingProxyType({})
-    """`"METHOD /path"` to the name of a method of `admin`. The routes exist even if the feature is disabled."""
+    admin: AdminRoutes | None = None
     status: Mapping[str, object] = MappingProxyType({})
     """The feature's fields in `GET /status` while it is disabled."""
-    openapi: str = ""
-    """A module with any of `PATHS`, `COMPONENTS` and `STATUS` (the types of the `/status` fields)."""
+    status_types: str = ""
+    """A dict with the types of those fields, for the OpenAPI document."""
     metrics: str = ""
     """A `MetricDefinitions` dict."""
     commands: Mapping[str, tuple[str, str]] = MappingProxyType({})

@@ -9,6 +9,7 @@ from aiohttp import web
 
 SHARED: Final = Path(__file__).parent / "ui"
 KINDS: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+FILE_TYPES: Final = ",".join(KINDS.values())
 SAFE: Final = {
     # Forbid external resources, inline scripts and styles, and framing, so that markup in a member's name is harmless.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; object-src 'none'",

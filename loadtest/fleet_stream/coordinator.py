@@ -3,7 +3,6 @@
 import asyncio
 import os
 import sys
-from collections.abc import Iterable
 from pathlib import Path
 from time import perf_counter
 from typing import Final
@@ -12,9 +11,10 @@ from aiohttp import web
 
 from agent.app.settings import load
 from agent.cli.commands import agent as agent_command
-from agent.core.schema import operation
+from agent.core.schema import ANYTHING, Named
 from agent.features.coordinator import feature as coordinator_wiring
-from agent.fleet.coordinator.part import Part, Route
+from agent.fleet.coordinator.part import Part
+from agent.runtime.routes import Route
 
 TOPIC: Final = "loadtest"
 PATIENCE_S: Final = 900.0
@@ -25,10 +25,7 @@ class Publisher(Part):
 
     name = "loadtest"
 
-    def routes(self) -> Iterable[Route]:
-        spec = operation("Publish, and wait for all agents", {200: "OpenApi"})
-        return (Route("POST", "/v1/loadtest", "admin", self.publish, spec), Route("GET", "/v1/loadtest", "viewer", self.look, spec))
-
+    @Route("POST", "/v1/loadtest", "admin", "Publish, and wait for all agents", Named("Published", ANYTHING))
     async def publish(self, request: web.Request) -> web.Response:
         fleet = self.context.fleet
         body = os.urandom(int(request.query["bytes"]))
@@ -44,6 +41,7 @@ class Publisher(Part):
         ended = perf_counter()
         return web.json_response({"agents": acked, "call_ms": (published - began) * 1000, "last_ack_ms": (ended - began) * 1000})
 
+    @Route("GET", "/v1/loadtest", "viewer", "Count the agents by state", Named("AgentStates", ANYTHING))
     async def look(self, request: web.Request) -> web.Response:
         states: dict[str, int] = {}
         for record in self.context.fleet.agents.values():

@@ -8,8 +8,9 @@ from msgspec.json import Decoder
 from agent.cache.objects import api, responses
 from agent.cache.objects.bodies import BatchBody, key_of
 from agent.core.access import Operation, RequiredGrant
+from agent.core.schema import Named
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter, ShortForm, needs, operation_of, path_of
+from agent.runtime.api.declaration import Api, Endpoint, Media, Parameter, ShortForm, needs, operation_of, path_of
 
 _BATCH: Final = Decoder(BatchBody)
 _VALUE_TYPES: Final = ("application/octet-stream", "application/json", "application/msgpack")

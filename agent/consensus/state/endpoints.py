@@ -7,8 +7,9 @@ from agent.consensus.state import barriers, bodies, counters, kv, leases, locks,
 from agent.consensus.state.context import StateContext
 from agent.consensus.state.declaration import StateEndpoint
 from agent.core.access import RequiredGrant
+from agent.core.schema import Named
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Media, Named, Parameter, needs
+from agent.runtime.api.declaration import Api, Media, Parameter, needs
 from agent.runtime.api.plan import CONSISTENCIES
 
 _RANGE: Final = (

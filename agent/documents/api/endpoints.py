@@ -7,12 +7,12 @@ from typing import Final
 from msgspec import Struct
 
 from agent.core.access import RequiredGrant
-from agent.core.schema import ANYTHING
+from agent.core.schema import ANYTHING, Named
 from agent.documents.api import responses, rules
 from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.indexes.planner import DocumentQuery
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Named, Parameter, ShortForm, for_browsers, needs
+from agent.runtime.api.declaration import Api, Endpoint, Parameter, ShortForm, for_browsers, needs
 
 
 class RepairRequest(Struct, frozen=True, forbid_unknown_fields=True):

@@ -12,6 +12,7 @@ from aiohttp import web
 from agent.access.local_caller import is_local_caller
 from agent.admin.api import AdminApi, RequestError
 from agent.backup.archive import POSTGRES_DOCUMENTS, BackupError, Encoder, Kind, Manifest
+from agent.features.backup.responses import ErasureList
 from agent.features.consensus.spec import CONSENSUS, HIERARCHY
 from agent.features.coordinator.spec import COORDINATOR
 from agent.features.documents.spec import DOCUMENTS
@@ -20,6 +21,7 @@ from agent.fleet.coordinator.store.factory import is_external
 from agent.fleet.coordinator.store.interfaces import Store, StoreError
 from agent.framework.build import describe
 from agent.framework.config import Settings
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.consensus.hierarchy.service import Hierarchy
@@ -32,6 +34,15 @@ WRITE_TIMEOUT_S: Final = 60.0
 """A stalled client must not keep a snapshot's old values in memory."""
 HEARTBEAT_S: Final = 1.0
 Send = Callable[[Kind, bytes], Awaitable[None]]
+DOWNLOAD: Final = Route(
+    "GET",
+    "/backup",
+    "admin",
+    "Download a backup of state and documents",
+    "application/octet-stream",
+    errors=(403, 404, 409, 503),
+    parameters={"stale": "`true` saves the local replica without asking a quorum"},
+)
 
 
 async def may_download(request: web.Request) -> bool:
@@ -48,10 +59,19 @@ class BackupApi(AdminApi):
             fix = "run `pilotfish backup save` on the agent's host, or add an admin token to access.tokens and set $PILOTFISH_ACCESS_TOKEN"
             raise RequestError(403, f"without credentials, backups need a direct loopback connection: {fix}")
 
+    @DOWNLOAD
     async def download(self, request: web.Request) -> web.StreamResponse:
         await self._require_credentials(request)
         return await self.stream(request)
 
+    @Route(
+        "GET",
+        "/backup/erasures",
+        "admin",
+        "List the erased subjects and revoked keys, to keep beside the backups",
+        ErasureList,
+        errors=(403, 404, 503),
+    )
     async def erasures(self, request: web.Request) -> web.Response:
         await self._require_credentials(request)
         config = self.agent.settings.documents

@@ -1,15 +1,14 @@
 """`GET /v1/backup`: the same download on the coordinator's API, which other pods can reach."""
 
-from collections.abc import Iterable
+from dataclasses import replace
 
 from aiohttp import web
 
 from agent.admin.api import RequestError
-from agent.features.backup.admin import BackupApi, may_download
-from agent.features.backup.openapi import download_operation
+from agent.features.backup.admin import DOWNLOAD, BackupApi, may_download
 from agent.features.coordinator.spec import COORDINATOR
 from agent.fleet.coordinator.access_control import caller
-from agent.fleet.coordinator.part import Part, Route
+from agent.fleet.coordinator.part import Part
 from agent.framework.feature import Feature
 from agent.runtime.api.errors import ApiError
 
@@ -18,9 +17,7 @@ class BackupPart(Part):
     name = "backup"
     api: BackupApi | None = None
 
-    def routes(self) -> Iterable[Route]:
-        return [Route("GET", "/v1/backup", "admin", self._download, download_operation("ApiError"), anywhere=True)]
-
+    @replace(DOWNLOAD, path="/v1/backup", anywhere=True)
     async def _download(self, request: web.Request) -> web.StreamResponse:
         if not await may_download(request):
             fix = "add an admin token to coordinator.tokens and set $PILOTFISH_TOKEN"

@@ -1,14 +1,12 @@
 """Registers the `backup` feature."""
 
-from agent.framework.spec import FeatureSpec
+from agent.framework.spec import AdminRoutes, FeatureSpec
 
 SPEC = FeatureSpec(
     name="backup",
     enabled=lambda settings: settings.coordinator is not None,  # the admin route works regardless
     factory="agent.features.backup.coordinator:BackupFeature",
-    admin="agent.features.backup.admin:BackupApi",
-    routes={"GET /backup": "download", "GET /backup/erasures": "erasures"},
-    openapi="agent.features.backup.openapi",
+    admin=AdminRoutes("/backup", "agent.features.backup.admin:BackupApi"),
     coordinator_parts=("agent.features.backup.coordinator:BackupPart",),
     commands={"backup": ("agent.cli.commands.backup", "back up state and documents: save, erasures, verify, restore")},
 )

@@ -1,15 +1,15 @@
 """Gives the coordinator's console the status of cells that an agent reports."""
 
-from collections.abc import Iterable
 from typing import Final
 
 from aiohttp import web
 
-from agent.core.schema import Schema, array, operation, response_schema
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.core.schema import Named
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import live_reports
 from agent.fleet.coordinator.report import Section
 from agent.roleplay.cells.responses import CellsStatus, CellStatus
+from agent.runtime.routes import Route
 
 SECTION: Final = Section("cells", CellsStatus)
 
@@ -22,12 +22,7 @@ class CellsPart(Part):
         context.fleet.sections.add(SECTION)
         context.problem_sources["cells"] = self._problems
 
-    def routes(self) -> Iterable[Route]:
-        return (Route("GET", "/v1/cells", "viewer", self.cells, operation("Each cell's users and headroom", {200: "Cells"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return {"Cells": array(response_schema(CellStatus))}
-
+    @Route("GET", "/v1/cells", "viewer", "Each cell's users and headroom", Named("Cells", list[CellStatus]))
     async def cells(self, request: web.Request) -> web.Response:
         return web.json_response(self._cells())
 

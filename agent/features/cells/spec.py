@@ -13,7 +13,7 @@ SPEC = FeatureSpec(
     secrets=("cells.keys.*",),
     ports=(PeerPort("cells", 7952, "cells.bind", in_sidecars=False),),
     status={"cells": None},
-    openapi="agent.roleplay.cells.responses",
+    status_types="agent.roleplay.cells.responses:STATUS",
     metrics="agent.features.cells.metrics:METRICS",
     coordinator_parts=("agent.features.cells.console:CellsPart",),
     commands={"cells": ("agent.cli.commands.cells", "show cells, and place or move users: status, find, place, move")},

@@ -8,18 +8,23 @@ from typing import TYPE_CHECKING, Final, cast
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
+from agent.cluster.status import KeysChanged, Member, Wan
+from agent.core.schema import Named
 from agent.features.cluster import bodies, views
 from agent.features.cluster.spec import CLUSTER, MESH, NO_CLUSTER
 from agent.framework.context import AgentContext
 from agent.proxy.cache.purging import subject
 from agent.runtime.bodies import read_json
 from agent.runtime.events import EventRing
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
 
 KEY_BYTES: Final = (16, 24, 32)
 EVENT_KINDS: Final = frozenset(("join", "update", "suspect", "refute", "fail", "leave", "reap", "conflict", "key"))
+_MEMBER: Final = Named("PingWish", bodies.MemberName, require=("member",))
+_KEY_CHANGE: Final = Named("KeyChange", bodies.KeyChange, require=("op",))
 
 
 class ClusterApi(AdminApi):
@@ -44,6 +49,7 @@ class ClusterApi(AdminApi):
             raise RequestError(404, NO_CLUSTER)
         return node
 
+    @Route("GET", "/cluster", "viewer", "The cluster as this agent sees it", bodies.Cluster, errors=(404,))
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
         response: bodies.Cluster = {
@@ -53,12 +59,31 @@ class ClusterApi(AdminApi):
         }
         return json_response(response)
 
+    @Route("GET", "/cluster/members", "viewer", "List members with their state and metadata", Named("Members", list[Member]), errors=(404,))
     async def members(self, request: web.Request) -> web.StreamResponse:
         return json_response([views.member(row) for row in self._node().snapshot()["members"]])
 
+    @Route(
+        "GET",
+        "/cluster/wan",
+        "viewer",
+        "Other regions, their round-trip times in ms and all gateways, as seen from this region",
+        Wan,
+        errors=(404,),
+    )
     async def wan(self, request: web.Request) -> web.StreamResponse:
         return json_response(await self._node().wan())
 
+    @Route(
+        "GET",
+        "/cluster/holders",
+        "viewer",
+        "Members whose hot-key digest probably contains a URL",
+        bodies.Holders,
+        errors=(400, 404),
+        parameters={"service": "of the cache", "url": "http://host/path"},
+        required=("url",),
+    )
     async def holders(self, request: web.Request) -> web.StreamResponse:
         self._node()
         service, url = request.query.get("service", ""), request.query.get("url", "")
@@ -69,6 +94,7 @@ class ClusterApi(AdminApi):
         members, reporting_members = self._mesh.holders(service, host, target) if self._mesh is not None else ([], 0)
         return json_response(bodies.Holders(service=service, url=url, members=members, reporting_members=reporting_members))
 
+    @Route("GET", "/cluster/health", "viewer", "Unhealthy members and this agent's local health", bodies.ClusterHealth, errors=(404,))
     async def health(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
         own, rows = found["self"], found["members"]
@@ -84,10 +110,20 @@ class ClusterApi(AdminApi):
         }
         return json_response(response)
 
+    @Route("GET", "/cluster/keys", "viewer", "Fingerprints of this agent's keys", bodies.Keys, errors=(404,))
     async def keys(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
         return json_response(bodies.Keys(encrypted=found["self"]["encrypted"], keys=found["keys"]))
 
+    @Route(
+        "POST",
+        "/cluster/keys",
+        "admin",
+        "List, install, use or remove a key across the cluster",
+        KeysChanged,
+        errors=(400, 404),
+        body=_KEY_CHANGE,
+    )
     async def change_keys(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
         body = await _body(request, bodies.KeyChange)
@@ -102,10 +138,20 @@ class ClusterApi(AdminApi):
         except ValueError as error:
             raise RequestError(400, f"{op}: {str(error).replace(key, '(key)') if key else error}") from None
 
+    @Route("POST", "/cluster/leave", "admin", "Leave the cluster; the agent keeps running standalone", bodies.Left, errors=(404,))
     async def leave(self, request: web.Request) -> web.StreamResponse:
         await self._node().leave()
         return json_response(bodies.Left(status="left"))
 
+    @Route(
+        "POST",
+        "/cluster/remove",
+        "admin",
+        "Mark a permanently failed member as having left",
+        bodies.Removed,
+        errors=(400, 404, 409),
+        body=_MEMBER,
+    )
     async def remove(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
         name = await _member(request)
@@ -117,6 +163,7 @@ class ClusterApi(AdminApi):
             raise RequestError(409, str(error)) from None
         return json_response(bodies.Removed(member=name, state="left"))
 
+    @Route("POST", "/cluster/ping", "operator", "Probe a member", bodies.Ping, errors=(400, 404, 504), body=_MEMBER)
     async def ping(self, request: web.Request) -> web.StreamResponse:
         node = self._node()
         name = await _member(request)
@@ -128,11 +175,28 @@ class ClusterApi(AdminApi):
             raise RequestError(504, f"{name} does not respond; is it running, and is its clock within 30 s of this agent's?") from None
         return json_response(bodies.Ping(member=name, rtt_ms=round(rtt_s * 1000, 3)))
 
+    @Route(
+        "GET",
+        "/cluster/events",
+        "viewer",
+        "Stream server-sent events; resume with Last-Event-ID",
+        "text/event-stream",
+        errors=(404, 503),
+        parameters={"recent": "number of recent events to replay first"},
+    )
     async def events(self, request: web.Request) -> web.StreamResponse:
         self._node()
         assert self.ring is not None, "started"
         return await self.ring.stream(request)
 
+    @Route(
+        "GET",
+        "/cluster/mesh",
+        "viewer",
+        "Data for the mesh page: members, latency, services, caches",
+        Named("Mesh", bodies.MeshView),
+        errors=(404,),
+    )
     async def mesh(self, request: web.Request) -> web.StreamResponse:
         found = self._node().snapshot()
         own, rows = found["self"], found["members"]

@@ -8,6 +8,8 @@ from agent.core.statuses import BreakerState, EndpointStatus, UpstreamSummary
 from agent.core.units import Count
 
 KEY_OPERATIONS: Final = ("list", "install", "use", "remove")
+STATUS: Final = {"clustered": bool}
+"""The types of the feature's fields in `GET /status`."""
 
 
 class KeyChange(TypedDict, total=False):

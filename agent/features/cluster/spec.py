@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey, StopPhase
+from agent.framework.spec import AdminRoutes, FeatureSpec, PeerPort, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -31,23 +31,9 @@ SPEC = FeatureSpec(
         "PILOTFISH_CLUSTER_WAN_BIND": ("cluster.wan", "bind"),
     },
     secrets=("cluster.keys.*",),
-    admin="agent.features.cluster.admin:ClusterApi",
-    routes={
-        "GET /cluster": "snapshot",
-        "GET /cluster/members": "members",
-        "GET /cluster/wan": "wan",
-        "GET /cluster/holders": "holders",
-        "GET /cluster/health": "health",
-        "GET /cluster/keys": "keys",
-        "GET /cluster/events": "events",
-        "GET /cluster/mesh": "mesh",
-        "POST /cluster/keys": "change_keys",
-        "POST /cluster/leave": "leave",
-        "POST /cluster/remove": "remove",
-        "POST /cluster/ping": "ping",
-    },
+    admin=AdminRoutes("/cluster", "agent.features.cluster.admin:ClusterApi"),
     status={"clustered": False},
-    openapi="agent.features.cluster.openapi",
+    status_types="agent.features.cluster.bodies:STATUS",
     ports=(
         PeerPort("gossip", 7946, "cluster.bind", ("TCP", "UDP")),
         PeerPort("regions", 7947, "cluster.wan.bind", ("TCP", "UDP")),

@@ -1,18 +1,22 @@
 """Admin handlers under `/consensus`: status, membership changes, mode, limits and snapshots."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.consensus.status import MODE_SETTINGS
+from agent.consensus.hierarchy.status import GlobalStatus
+from agent.consensus.status import MODE_SETTINGS, MemberStatus, ModeStatus
+from agent.core.schema import COUNT, Named, array, mapping
 from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus import bodies
 from agent.features.consensus.spec import CONSENSUS, GLOBAL_STATE, HIERARCHY
 from agent.features.documents.spec import DOCUMENTS
 from agent.runtime.api.errors import ApiError
 from agent.runtime.bodies import read_json
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.consensus.hierarchy.service import Hierarchy
@@ -20,6 +24,21 @@ if TYPE_CHECKING:
 
 NO_CONSENSUS: Final = "no consensus is configured: set consensus (docs/operations/consensus.md) and start the agent again"
 NO_HIERARCHY: Final = "no global group is configured: set consensus.hierarchy (docs/concepts/hierarchy.md) and start the agent again"
+
+_STATUS: Final = Named("Consensus", bodies.ConsensusStatus)
+_MEMBERS: Final = Named("ConsensusMembers", array(Named("ConsensusMember", MemberStatus)))
+_REGIONS: Final = Named("ConsensusRegions", GlobalStatus)
+_MODE: Final = Named("ConsensusMode", ModeStatus)
+_LIMITS: Final = Named("ConsensusLimits", mapping(COUNT))
+_SNAPSHOT: Final = Named("ConsensusSnapshot", bodies.SnapshotTaken)
+
+_command: Final = partial(Route, "POST", errors=(400, 404, 409, 504))
+_member_command: Final = partial(
+    _command, response=Named("ConsensusOrder", bodies.MemberChangeAccepted), body=Named("ConsensusWish", bodies.AgentName)
+)
+_region_command: Final = partial(
+    _command, response=Named("ConsensusRegionOrder", bodies.RegionChangeAccepted), body=Named("ConsensusRegion", bodies.RegionName)
+)
 
 
 class ConsensusApi(AdminApi):
@@ -29,15 +48,20 @@ class ConsensusApi(AdminApi):
             raise RequestError(404, NO_CONSENSUS)
         return consensus
 
+    @Route("GET", "/consensus", "viewer", "Consensus group status, as this agent sees it", _STATUS, errors=(404,))
     async def status(self, request: web.Request) -> web.StreamResponse:
         found = self._consensus().status()
         hierarchy = self.agent.get(HIERARCHY)
         response: bodies.ConsensusStatus = {**found, "global": hierarchy.status() if hierarchy is not None else None}
         return json_response(response)
 
+    @Route("GET", "/consensus/members", "viewer", "List members and eligible agents", _MEMBERS, errors=(404,))
     async def members(self, request: web.Request) -> web.StreamResponse:
         return json_response(self._consensus().status()["members"])
 
+    @_member_command("/consensus/add", "admin", "Make an agent a voter")
+    @_member_command("/consensus/remove", "admin", "Remove a member")
+    @_member_command("/consensus/transfer", "operator", "Transfer leadership to the given voter, or to the best candidate")
     async def change_member(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
         action = request.path.rpartition("/")[2]
@@ -59,10 +83,22 @@ class ConsensusApi(AdminApi):
             raise RequestError(404, NO_HIERARCHY)
         return hierarchy
 
+    @Route("GET", "/consensus/regions", "viewer", "Global group status, as this agent sees it", _REGIONS, errors=(404,))
     async def regions(self, request: web.Request) -> web.StreamResponse:
-        """Return the status of the cross-region group."""
         return json_response(self._hierarchy().status())
 
+    @_region_command("/consensus/regions/add", "admin", "Add a region")
+    @_region_command("/consensus/regions/remove", "admin", "Remove a region")
+    @_region_command("/consensus/regions/retire", "admin", "Remove a region, and retire its document replicas once they stop")
+    @_region_command("/consensus/regions/transfer", "admin", "Transfer global leadership to the given region, or to the best candidate")
+    @_region_command(
+        "/consensus/regions/recover",
+        "admin",
+        "Recreate the global group from this region's copy after permanently losing a majority of regions",
+    )
+    @_region_command(
+        "/consensus/regions/join", "admin", "Leave a global group that has lost its majority and wait to be added to the recovered group"
+    )
     async def change_region(self, request: web.Request) -> web.StreamResponse:
         hierarchy = self._hierarchy()
         action = request.path.rpartition("/")[2]
@@ -112,6 +148,7 @@ class ConsensusApi(AdminApi):
         documents = self.agent.get(DOCUMENTS)
         return {*regions.round_trips(), *regions.unreachable(), *(documents.regions if documents else ())}
 
+    @Route("POST", "/consensus/snapshot", "operator", "Take a snapshot on this agent", _SNAPSHOT, errors=(404, 409, 504))
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
         try:
@@ -122,6 +159,7 @@ class ConsensusApi(AdminApi):
             raise RequestError(504, "the snapshot is still being written") from None
         return json_response(bodies.SnapshotTaken(index=index))
 
+    @Route("GET", "/consensus/mode", "viewer", "The active consensus mode, and when and why it was selected", _MODE, errors=(404,))
     async def mode(self, request: web.Request) -> web.StreamResponse:
         """Return the active protocol and the reason for it, plus the leader's recommendation in automatic mode."""
         consensus = self._consensus()
@@ -133,6 +171,13 @@ class ConsensusApi(AdminApi):
                 found["rules"] = None
         return json_response(found)
 
+    @_command(
+        "/consensus/mode",
+        "admin",
+        "Switch mode, or (auto) follow the configuration and rules; in a Byzantine epoch, call this on every voter",
+        Named("ConsensusModeOrder", bodies.ModeChangeAccepted),
+        body=Named("ConsensusModeWish", bodies.ModeChange),
+    )
     async def set_mode(self, request: web.Request) -> web.StreamResponse:
         consensus = self._consensus()
         mode, pinned = await _mode(request)
@@ -148,6 +193,8 @@ class ConsensusApi(AdminApi):
             )
         )
 
+    @Route("GET", "/consensus/limits", "viewer", "Limits of the replicated state", _LIMITS, errors=(404, 409, 504))
+    @_command("/consensus/limits", "admin", "Set limits for the whole group", _LIMITS, body=_LIMITS)
     async def limits(self, request: web.Request) -> web.StreamResponse:
         """Return the replicated state's limits. A POST updates them first."""
         from agent.features.consensus import limits

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, PeerPort, ServiceKey
+from agent.framework.spec import AdminRoutes, FeatureSpec, PeerPort, ServiceKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,20 +36,7 @@ SPEC = FeatureSpec(
         "PILOTFISH_CONSENSUS_DATA": ("consensus", "data"),
         "PILOTFISH_CONSENSUS_HIERARCHY_ADVERTISE": ("consensus.hierarchy", "advertise"),
     },
-    admin="agent.features.consensus.admin:ConsensusApi",
-    routes={
-        "GET /consensus": "status",
-        "GET /consensus/members": "members",
-        "GET /consensus/mode": "mode",
-        "POST /consensus/mode": "set_mode",
-        "GET /consensus/limits": "limits",
-        "POST /consensus/limits": "limits",
-        **{f"POST /consensus/{action}": "change_member" for action in ("add", "remove", "transfer")},
-        "POST /consensus/snapshot": "snapshot",
-        "GET /consensus/regions": "regions",
-        **{f"POST /consensus/regions/{action}": "change_region" for action in ("add", "remove", "retire", "transfer", "recover", "join")},
-    },
-    openapi="agent.features.consensus.openapi",
+    admin=AdminRoutes("/consensus", "agent.features.consensus.admin:ConsensusApi"),
     ports=(PeerPort("consensus", 7948, "consensus.bind"), PeerPort("global", 7949, "consensus.hierarchy.bind")),
     metrics="agent.features.consensus.metrics:METRICS",
     commands={

@@ -26,7 +26,7 @@ SPEC = FeatureSpec(
     },
     secrets=("control.security.keys.*",),
     status={"control": None},
-    openapi="agent.fleet.control.status",
+    status_types="agent.fleet.control.status:STATUS",
     metrics="agent.features.control.metrics:METRICS",
 )
 

@@ -1,22 +1,17 @@
 """Runs the database supervisor on the leading coordinator, and serves its status."""
 
 import asyncio
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
 
-from agent.core.schema import (
-    Schema,
-    operation,
-    response_schemas,
-)
 from agent.core.text import plural
 from agent.database.messages import DatabaseStatus
 from agent.fleet.control.core.health import Finding
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import Term
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.database.admin.supervisor import Supervisor
@@ -42,15 +37,9 @@ class DatabasePart(Part):
         assert self._supervisor is not None
         await self._supervisor.run()
 
-    def routes(self) -> Iterable[Route]:
-        summary = "PostgreSQL shards: sizes, load, hot keys and moves"
-        return [Route("GET", "/v1/database", "viewer", self._show, operation(summary, {200: "DatabaseStatus"}))]
-
+    @Route("GET", "/v1/database", "viewer", "PostgreSQL shards: sizes, load, hot keys and moves", DatabaseStatus)
     async def _show(self, request: web.Request) -> web.StreamResponse:
         return web.json_response(msgspec.to_builtins(self._supervisor.status if self._supervisor else DatabaseStatus()))
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(DatabaseStatus)
 
 
 def _check_health(status: DatabaseStatus) -> Finding:

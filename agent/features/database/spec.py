@@ -15,7 +15,7 @@ SPEC = FeatureSpec(
     secrets=("database.password", "database.shards.*", "database.replicas.*.*.url"),
     metrics="agent.features.database.metrics:METRICS",
     status={"database": None},
-    openapi="agent.features.database.status",
+    status_types="agent.features.database.status:STATUS",
     commands={
         "database": ("agent.cli.commands.database", "manage sharded PostgreSQL: init, migrate, distribute, status, add, drain, import")
     },

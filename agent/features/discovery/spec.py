@@ -17,7 +17,7 @@ SPEC = FeatureSpec(
     sections=("discovery",),
     metrics="agent.features.discovery.metrics:METRICS",
     status={"discovery": None},
-    openapi="agent.features.discovery.status",
+    status_types="agent.features.discovery.status:STATUS",
 )
 
 

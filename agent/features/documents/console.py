@@ -1,18 +1,19 @@
 """Gives the coordinator's console the replication status that agents report."""
 
-from collections.abc import Iterable
 from typing import Final
 
 from aiohttp import web
 
-from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
+from agent.core.schema import TEXT, Named, array, fields, response_schema
 from agent.documents.stats import ReplicaStatus
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import live_reports
 from agent.fleet.coordinator.report import Section
+from agent.runtime.routes import Route
 
 ROWS_MAX: Final = 200
 SECTION: Final = Section("documents", ReplicaStatus)
+_REPLICAS: Final = Named("Replication", array(fields(agent=TEXT, **response_schema(ReplicaStatus)["properties"])))
 
 
 class ReplicationPart(Part):
@@ -22,13 +23,7 @@ class ReplicationPart(Part):
         super().__init__(context)
         context.fleet.sections.add(SECTION)
 
-    def routes(self) -> Iterable[Route]:
-        summary = f"Lag, backlog and conflicts of up to {ROWS_MAX} document replicas"
-        return (Route("GET", "/v1/replication", "viewer", self.replicas, operation(summary, {200: "Replication"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return {"Replication": array(fields(agent=TEXT, **response_schema(ReplicaStatus)["properties"]))}
-
+    @Route("GET", "/v1/replication", "viewer", f"Lag, backlog and conflicts of up to {ROWS_MAX} document replicas", _REPLICAS)
     async def replicas(self, request: web.Request) -> web.Response:
         reports = live_reports(self.context.fleet.agents.values())
         rows = [{"agent": agent, **status} for agent, report in reports.items() if (status := report.get(SECTION)) is not None]

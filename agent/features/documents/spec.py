@@ -44,7 +44,7 @@ SPEC = FeatureSpec(
         "documents.webhooks.*.kafka_options.*",
     ),
     status={"documents": None},
-    openapi="agent.features.documents.openapi",
+    status_types="agent.features.documents.status:STATUS",
     ports=(PeerPort("documents", 7951, "documents.bind", picks_free_port=True),),
     metrics="agent.features.documents.metrics:METRICS",
     coordinator_parts=("agent.features.documents.console:ReplicationPart",),

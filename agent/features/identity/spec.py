@@ -29,7 +29,7 @@ SPEC = FeatureSpec(
     # Not secret, but it differs between pods injected before and after a CA rotation, which is not configuration drift.
     secrets=("identity.issuer.trust_bundle",),
     status={"identity": None},
-    openapi="agent.features.identity.status",
+    status_types="agent.features.identity.status:STATUS",
     metrics="agent.features.identity.metrics:METRICS",
 )
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey
+from agent.framework.spec import AdminRoutes, FeatureSpec, ServiceKey
 
 if TYPE_CHECKING:
     from agent.framework.config import Settings
@@ -19,9 +19,7 @@ SPEC = FeatureSpec(
     validate="agent.features.insights.spec:validate",
     sections=("insights",),
     secrets=("insights.metrics_url", "coordinator.recovery.webhook"),
-    admin="agent.features.insights.admin:InsightsApi",
-    routes={"GET /insights": "show"},
-    openapi="agent.features.insights.openapi",
+    admin=AdminRoutes("/insights", "agent.features.insights.admin:InsightsApi"),
     metrics="agent.features.insights.metrics:METRICS",
     commands={
         "insights": ("agent.cli.commands.insights", "show incidents, predicted failures, advice, the service map and models"),

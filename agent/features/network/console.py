@@ -1,20 +1,21 @@
 """Gives the coordinator's console the status that gateways report."""
 
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from agent.cluster.network.status import GatewayStatus
-from agent.core.schema import TEXT, Schema, array, fields, operation, response_schema
+from agent.core.schema import TEXT, Named, array, fields, response_schema
 from agent.core.text import plural
 from agent.fleet.control.core.health import Finding
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import live_reports
 from agent.fleet.coordinator.report import Section
+from agent.runtime.routes import Route
 
 SECTION: Final = Section("network", GatewayStatus)
+_GATEWAYS: Final = Named("Network", array(fields(agent=TEXT, **response_schema(GatewayStatus)["properties"])))
 
 
 class NetworkPart(Part):
@@ -41,13 +42,7 @@ class NetworkPart(Part):
             failures=[text for text, is_severe in problems.items() if is_severe],
         )
 
-    def routes(self) -> Iterable[Route]:
-        summary = "Paths, links and traffic classes of the regional gateways"
-        return (Route("GET", "/v1/network", "viewer", self.gateways, operation(summary, {200: "Network"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return {"Network": array(fields(agent=TEXT, **response_schema(GatewayStatus)["properties"]))}
-
+    @Route("GET", "/v1/network", "viewer", "Paths, links and traffic classes of the regional gateways", _GATEWAYS)
     async def gateways(self, request: web.Request) -> web.Response:
         rows = [{"agent": agent, **msgspec.to_builtins(report)} for agent, report in self._reports().items()]
         return web.json_response(sorted(rows, key=lambda row: (row["region"], row["agent"])))

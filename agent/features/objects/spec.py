@@ -20,7 +20,7 @@ SPEC = FeatureSpec(
     validate="agent.features.objects.spec:validate",
     sections=("objects",),
     status={"objects": None, "coherence": None},
-    openapi="agent.features.objects.status",
+    status_types="agent.features.objects.status:STATUS",
     metrics="agent.features.objects.metrics:METRICS",
     commands={"objects": ("agent.cli.commands.objects", "use the object cache: status, get, put, delete, purge")},
 )

@@ -1,24 +1,32 @@
 """Admin handlers under `/prefetch`: statistics, training samples and model upload."""
 
 import asyncio
+from functools import partial
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, error_response
-from agent.cache.prefetch.status import PrefetchModel, PrefetchSamples
+from agent.cache.prefetch.status import PrefetchModel, PrefetchSamples, PrefetchStatus
+from agent.core.schema import Named
 from agent.features.objects.spec import OBJECTS
 from agent.features.prefetch.metrics import OBJECTS_LABEL
 from agent.features.prefetch.spec import PREFETCHER
+from agent.runtime.routes import Route
 
 MODEL_BYTES_MAX: Final = 4 * 1024 * 1024
 ROWS_AT_ONCE: Final = 250
 """Encoding this many rows takes about half a millisecond."""
 _encode: Final = msgspec.json.Encoder().encode
+_STATS: Final = Named("Prefetch", dict[str, PrefetchStatus])
+_service_route: Final = partial(Route, errors=(400,), parameters={"service": "a service with prefetching enabled"}, required=("service",))
 
 
 class PrefetchApi(AdminApi):
+    allows_head = True
+
+    @Route("GET", "/prefetch", "viewer", "Prefetch statistics by service; `objects:` is the object cache", _STATS)
     async def stats(self, request: web.Request) -> web.StreamResponse:
         prefetcher = self.agent.get(PREFETCHER)
         found = prefetcher.status_json() if prefetcher is not None else {}
@@ -26,6 +34,13 @@ class PrefetchApi(AdminApi):
             found[OBJECTS_LABEL] = objects.ahead.status_json()
         return web.json_response(found)
 
+    @_service_route(
+        "GET",
+        "/prefetch/samples",
+        "admin",
+        "Prediction outcomes, as training rows for a ranker (python -m agent.ml.prefetch --rows)",
+        PrefetchSamples,
+    )
     async def samples(self, request: web.Request) -> web.StreamResponse:
         from agent.cache.prefetch.samples import FEATURES
 
@@ -46,6 +61,13 @@ class PrefetchApi(AdminApi):
         await response.write(b"]}")
         return response
 
+    @_service_route(
+        "POST",
+        "/prefetch/model",
+        "admin",
+        "Install a ranker (used by python -m agent.ml.prefetch --watch); null reports that training brought no improvement",
+        PrefetchModel,
+    )
     async def model(self, request: web.Request) -> web.StreamResponse:
         from agent.cache.prefetch.model import parse
         from agent.core.models.forest import ModelError

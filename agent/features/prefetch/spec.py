@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+from agent.framework.spec import AdminRoutes, FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.cache.http.config import PrefetchPolicy
@@ -32,15 +32,7 @@ SPEC = FeatureSpec(
     factory="agent.features.prefetch.feature:PrefetchFeature",
     stop_phase=StopPhase.LOCAL_CACHES,
     validate="agent.features.prefetch.spec:validate",
-    admin="agent.features.prefetch.admin:PrefetchApi",
-    routes={
-        "GET /prefetch": "stats",
-        "HEAD /prefetch": "stats",
-        "GET /prefetch/samples": "samples",
-        "HEAD /prefetch/samples": "samples",
-        "POST /prefetch/model": "model",
-    },
-    openapi="agent.features.prefetch.openapi",
+    admin=AdminRoutes("/prefetch", "agent.features.prefetch.admin:PrefetchApi"),
     metrics="agent.features.prefetch.metrics:METRICS",
 )
 

@@ -6,12 +6,16 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.proxy.routing.decision import RouteRequest, decide
+from agent.proxy.routing.decision import RouteDecision, RouteRequest, decide
+from agent.runtime.routes import Route
 
 INFERENCE: Final = "ai_inference"
 
 
 class RoutingApi(AdminApi):
+    @Route(
+        "POST", "/route", "agent", "Ask a service's balancer for an endpoint", RouteDecision, errors=(400, 403, 404, 503), body=RouteRequest
+    )
     async def route(self, request: web.Request) -> web.Response:
         try:
             query = msgspec.json.decode(await request.read() or b"{}", type=RouteRequest)

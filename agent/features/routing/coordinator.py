@@ -1,22 +1,18 @@
 """Registers the balancing model with the coordinator's trainer, and adds up the fleet's model traffic."""
 
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.schema import (
-    Schema,
-    operation,
-    response_schemas,
-)
+from agent.core.schema import Named
 from agent.features.routing.model import BALANCING_MODEL
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import live_reports
 from agent.fleet.coordinator.report import Section
 from agent.proxy.inference.core.summary import ModelReport, ModelSummary, summarize
+from agent.runtime.routes import Route
 
 SECTION: Final = Section("inference", list[ModelReport])
 
@@ -29,13 +25,13 @@ class BalancingPart(Part):
         context.fleet.sections.add(SECTION)
         context.models[BALANCING_MODEL.name] = Lifecycle(BALANCING_MODEL)
 
-    def routes(self) -> Iterable[Route]:
-        summary = "Model calls over the last ten seconds: token rates and times to first token"
-        return (Route("GET", "/v1/inference", "viewer", self._model_traffic, operation(summary, {200: "Inference"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Inference=list[ModelSummary])
-
+    @Route(
+        "GET",
+        "/v1/inference",
+        "viewer",
+        "Model calls over the last ten seconds: token rates and times to first token",
+        Named("Inference", list[ModelSummary]),
+    )
     async def _model_traffic(self, request: web.Request) -> web.Response:
         groups: dict[tuple[str, str, str], list[ModelReport]] = {}
         for agent, report in live_reports(self.context.fleet.agents.values()).items():

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec
+from agent.framework.spec import AdminRoutes, FeatureSpec
 
 if TYPE_CHECKING:
     from agent.framework.config import Settings
@@ -19,9 +19,7 @@ SPEC = FeatureSpec(
     enabled=_enabled,
     factory="agent.features.routing.feature:RoutingFeature",
     validate="agent.features.routing.spec:validate",
-    admin="agent.features.routing.admin:RoutingApi",
-    routes={"POST /route": "route"},
-    openapi="agent.features.routing.openapi",
+    admin=AdminRoutes("/route", "agent.features.routing.admin:RoutingApi"),
     metrics="agent.features.routing.metrics:METRICS",
     coordinator_parts=("agent.features.routing.coordinator:BalancingPart",),
 )

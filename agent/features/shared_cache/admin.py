@@ -6,17 +6,28 @@ from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError
 from agent.core.breaker import STATE_NAMES
+from agent.core.schema import Named
 from agent.features.cluster.spec import CLUSTER, NO_CLUSTER
 from agent.features.shared_cache.spec import SHARED_CACHE
 from agent.features.shared_cache.status import SharedCacheStatus
 from agent.proxy.cache.purging import subject
 from agent.proxy.remote_cache.spaces import space_of
+from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache
 
 
 class SharedCacheApi(AdminApi):
+    @Route(
+        "GET",
+        "/cluster/cache",
+        "viewer",
+        "Members that share their cache, and the owner of a URL",
+        Named("SharedCache", SharedCacheStatus),
+        errors=(400, 404),
+        parameters={"service": "of the cache", "url": "http://host/path"},
+    )
     async def cache(self, request: web.Request) -> web.Response:
         if self.agent.get(CLUSTER) is None:
             raise RequestError(404, NO_CLUSTER)

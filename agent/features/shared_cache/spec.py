@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from agent.features.tiers.spec import SPEC as TIERS_SPEC
-from agent.framework.spec import FeatureSpec, ServiceKey, StopPhase
+from agent.framework.spec import AdminRoutes, FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
     from agent.features.shared_cache.service import SharedCache
@@ -16,8 +16,6 @@ SPEC = FeatureSpec(
     enabled=lambda settings: TIERS_SPEC.enabled(settings) or (settings.cluster is not None and settings.cluster.peers is not None),
     factory="agent.features.shared_cache.feature:SharedCacheFeature",
     stop_phase=StopPhase.SHARED_CACHES,
-    openapi="agent.features.shared_cache.openapi",
-    admin="agent.features.shared_cache.admin:SharedCacheApi",
-    routes={"GET /cluster/cache": "cache"},  # described with the other /cluster routes
+    admin=AdminRoutes("/cluster/cache", "agent.features.shared_cache.admin:SharedCacheApi"),
     metrics="agent.features.shared_cache.metrics:METRICS",
 )

@@ -1,7 +1,6 @@
 """Rebalances the tiers' Redis Clusters on the leading coordinator, and serves their status."""
 
 import asyncio
-from collections.abc import Iterable
 from functools import partial
 
 import msgspec
@@ -10,9 +9,9 @@ from aiohttp import web
 from agent.cache.redis.cluster.plan import SlotMovePlan
 from agent.cache.redis.config import TierRebalance, TiersConfig
 from agent.cache.redis.rebalancing import Rebalancer, RedisBalance
-from agent.core.schema import Schema, operation, response_schemas
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import Term
+from agent.runtime.routes import Route
 
 
 class RedisStatus(msgspec.Struct):
@@ -53,13 +52,7 @@ class RedisPart(Part):
         after = {"imbalance": round(plan.imbalance_after, 3), "slots": len(plan.moves), "keys": plan.keys}
         await self.context.audit.record("coordinator", "redis.rebalance", tier, before, after, "; ".join(plan.reasons), term)
 
-    def routes(self) -> Iterable[Route]:
-        summary = "Redis Clusters: imbalance, findings and slot moves"
-        return [Route("GET", "/v1/redis", "viewer", self._show, operation(summary, {200: "RedisStatus"}))]
-
+    @Route("GET", "/v1/redis", "viewer", "Redis Clusters: imbalance, findings and slot moves", RedisStatus)
     async def _show(self, request: web.Request) -> web.StreamResponse:
         status = RedisStatus({name: rebalancer.status for name, rebalancer in self._rebalancers.items()})
         return web.json_response(msgspec.to_builtins(status))
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(RedisStatus)

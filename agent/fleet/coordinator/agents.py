@@ -6,7 +6,6 @@ Heartbeats and reports are not stored.
 
 import asyncio
 import zlib
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import Annotated, Any, Final, TypedDict
 
@@ -14,18 +13,14 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.core.schema import (
-    Schema,
-    choice,
-    operation,
-    response_schemas,
-)
+from agent.core.schema import Named, choice
 from agent.core.units import Count
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.fleet import AgentCommandError, AgentRecord, Happening
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import COMMIT_BYTES_MAX, Term
 from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.routes import Route
 
 PREFIX: Final = "agents/"
 HEARTBEAT: Final = "heartbeat"
@@ -79,6 +74,16 @@ class Bucket(Struct, frozen=True):
 
     agents: tuple[StoredAgent, ...]
     version: int = 1
+
+
+_FILTERS: Final = {
+    "state": f"of {', '.join(STATES)}",
+    "region": "filter by this value",
+    "zone": "filter by this value",
+    "after": "only agents whose id sorts after this one",
+    "limit": f"maximum number of results (default: {ROWS_MAX})",
+}
+_ID: Final = {"id": "the agent's"}
 
 
 class AgentsPart(Part):
@@ -162,27 +167,15 @@ class AgentsPart(Part):
 
     # -- endpoints
 
-    def routes(self) -> Iterable[Route]:
-        filters = {
-            "state": f"of {', '.join(STATES)}",
-            "region": "filter by this value",
-            "zone": "filter by this value",
-            "after": "only agents whose id sorts after this one",
-            "limit": f"maximum number of results (default: {ROWS_MAX})",
-        }
-        listed = operation("List reporting agents, ordered by id", {200: "Agents", 400: "ApiError"}, filters)
-        named = {"id": "the agent's"}
-        ordered = {202: "Ordered", 404: "ApiError", 409: "ApiError"}
-        drained = operation("Drain an agent: finish in-flight requests and exit", ordered, path=named)
-        return (
-            Route("GET", "/v1/agents", "viewer", self.listed, listed),
-            Route("GET", "/v1/agents/{id}", "viewer", self.one, operation("One agent", {200: "Agent", 404: "ApiError"}, path=named)),
-            Route("POST", "/v1/agents/{id}/drain", "operator", self.drain, drained),
-        )
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Agent, Ordered, Agents=list[Agent])
-
+    @Route(
+        "GET",
+        "/v1/agents",
+        "viewer",
+        "List reporting agents, ordered by id",
+        Named("Agents", list[Agent]),
+        errors=(400,),
+        parameters=_FILTERS,
+    )
     async def listed(self, request: web.Request) -> web.Response:
         query = request.query
         state, after = query.get("state", ""), query.get("after", "")
@@ -200,9 +193,20 @@ class AgentsPart(Part):
         ]
         return web.json_response([self._row(record) for record in found[: int(limit)]])
 
+    @Route("GET", "/v1/agents/{id}", "viewer", "One agent", Agent, errors=(404,), parameters=_ID)
     async def one(self, request: web.Request) -> web.Response:
         return web.json_response(self._row(self._find_agent(request)))
 
+    @Route(
+        "POST",
+        "/v1/agents/{id}/drain",
+        "operator",
+        "Drain an agent: finish in-flight requests and exit",
+        Ordered,
+        statuses=(202,),
+        errors=(404, 409),
+        parameters=_ID,
+    )
     async def drain(self, request: web.Request) -> web.Response:
         record = self._find_agent(request)
         before = {"state": record.state, "draining": record.draining}

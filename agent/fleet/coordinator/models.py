@@ -13,16 +13,13 @@ from aiohttp import web
 from agent.core.models.forest import Forest
 from agent.core.models.lifecycle import Lifecycle, Trial
 from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, TrainingJob
-from agent.core.schema import (
-    Schema,
-    operation,
-    response_schemas,
-)
+from agent.core.schema import Named
 from agent.core.units import Count
 from agent.fleet.coordinator.audit import AuditEvent
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord, Happening
 from agent.fleet.coordinator.store.interfaces import Term
+from agent.runtime.routes import Route
 
 REVIEW_S: Final = 0.5
 SAMPLES_PER_REVIEW: Final = 256
@@ -170,12 +167,7 @@ class ModelsPart(Part):
         await self.context.audit.commit(note, {f"models/{spec.name}": msgspec.json.encode(model)}, term=term)
         lifecycle.propose(model)
 
-    def routes(self) -> Iterable[Route]:
-        return (Route("GET", "/v1/models", "viewer", self._list, operation("Learned models and their losses", {200: "Models"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Models=list[ModelStatus])
-
+    @Route("GET", "/v1/models", "viewer", "Learned models and their losses", Named("Models", list[ModelStatus]))
     async def _list(self, request: web.Request) -> web.Response:
         rows: list[ModelStatus] = [
             {

@@ -2,13 +2,8 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal
 
-from aiohttp import web
-
-from agent.core.access import Role
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.schema import Schema
 from agent.fleet.control.core.components import ConsensusReport
 from agent.fleet.control.core.health import Finding
 from agent.fleet.coordinator.audit import Audit
@@ -18,28 +13,6 @@ from agent.fleet.coordinator.fleet import Fleet
 from agent.fleet.coordinator.store.interfaces import Store, Term, TermOver
 from agent.fleet.coordinator.workloads.pods import PodDirectory
 from agent.runtime.log import Logger
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    """An API endpoint.
-
-    `path` uses aiohttp syntax (`/v1/shards/{service}`). `role` is the minimum role: admin includes operator, operator includes viewer, and
-    agent is separate. `operation` is its OpenAPI entry (`agent.core.schema.operation`). With `anywhere`, any replica serves it from the
-    store; otherwise followers forward it to the leader.
-
-    Handlers report errors with `agent.runtime.api.errors.ApiError`, and get the caller from
-    `agent.fleet.coordinator.access_control.caller(request)`.
-    """
-
-    method: Literal["GET", "POST", "PUT", "DELETE"]
-    path: str
-    role: Role
-    handler: Handler
-    operation: dict[str, Any]
-    anywhere: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +40,11 @@ class Context:
 
 
 class Part:
-    """A coordinator component. It is created on every replica, and `lead` runs only on the leader."""
+    """A coordinator component. It is created on every replica, and `lead` runs only on the leader.
+
+    Its handlers are declared with `agent.runtime.routes.Route`. They report errors with `agent.runtime.api.errors.ApiError`, and get the
+    caller from `agent.fleet.coordinator.access_control.caller(request)`.
+    """
 
     name = ""
 
@@ -75,13 +52,8 @@ class Part:
         self.context = context
         self.term: Term | None = None
         """Set by `lead` once it has loaded the stored state."""
-        self._routes: tuple[Route, ...] = ()
-        self._schemas: dict[str, Schema] = {}
-
-    def mount(self, routes: Iterable[Route], schemas: dict[str, Schema]) -> None:
-        """Serve endpoints that another module defines, so that the part need not import it."""
-        self._routes = tuple(routes)
-        self._schemas = schemas
+        self.handlers: object = self
+        """The object whose methods declare the part's routes, which are the same on every replica."""
 
     def fence(self) -> Term:
         """Return the term that fences writes, or raise TermOver.
@@ -102,14 +74,6 @@ class Part:
     async def serve(self) -> None:
         """Run background work on every replica. Cancelled at shutdown, and restarted if it raises."""
 
-    def routes(self) -> Iterable[Route]:
-        """Its endpoints, the same on every replica."""
-        return self._routes
-
     def stats(self) -> Iterable[tuple[str, tuple[str, ...], float]]:
         """Return samples as (name without `pilotfish_`, labels, value). Each must be declared in `FeatureSpec.metrics`."""
         return ()
-
-    def components(self) -> dict[str, Schema]:
-        """Return the schemas that the part's operations reference."""
-        return self._schemas

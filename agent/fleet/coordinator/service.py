@@ -10,7 +10,7 @@ import msgspec
 
 from agent.core.backoff import Backoff
 from agent.fleet.coordinator.access_control import AccessControl
-from agent.fleet.coordinator.api.core_routes import COMPONENTS, CoreRoutes
+from agent.fleet.coordinator.api.core_routes import CoreRoutes
 from agent.fleet.coordinator.api.forward import Forwarder
 from agent.fleet.coordinator.api.openapi import document
 from agent.fleet.coordinator.api.responses import ReplicaStatus, Status
@@ -25,6 +25,7 @@ from agent.fleet.coordinator.store.interfaces import TERM_TTL_S, StoreError, Ter
 from agent.fleet.coordinator.stream import AgentStream
 from agent.fleet.coordinator.tls import ApiTls
 from agent.runtime.events import EventRing
+from agent.runtime.routes import handlers_of
 
 LEADER: Final = "coordinator"
 """The name of the leader election."""
@@ -65,10 +66,9 @@ class Coordinator:
         self.archive = Archive(context.audit, context.store, config.audit, lambda text: self._emit("fault", "audit", text))
         self._seen: Peer | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        own = CoreRoutes(self)
-        routes = [*own.routes(), *(route for part in self.parts for route in part.routes())]
-        schemas = {name: schema for part in self.parts for name, schema in part.components().items()}
-        self.document = document(routes, {**COMPONENTS, **schemas})
+        apis = [CoreRoutes(self), *(part.handlers for part in self.parts)]
+        routes = [pair for api in apis for pair in handlers_of(api)]
+        self.document = document(route for route, _ in routes)
         self.api = Api(routes, config.hosts, self.access_control, self.forwarder, context.audit, context.log, self.leads, self.leader)
         context.problem_sources["coordinator"] = self._problems
         context.audit.on_written = self._on_record

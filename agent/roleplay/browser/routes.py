@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from agent.core.schema import browser_fields
+from agent.core.schema import Named, browser_fields
 from agent.documents.api import endpoints as documents
 from agent.roleplay.cells import endpoints as cells
 from agent.roleplay.chat import endpoints as chat
@@ -12,7 +12,7 @@ from agent.roleplay.chat.memory_page import endpoints as memory_page
 from agent.roleplay.rooms import api as rooms
 from agent.roleplay.rooms import management
 from agent.roleplay.scenes import api as scenes
-from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media, Named
+from agent.runtime.api.declaration import Api, BrowserRule, Endpoint, Media
 
 APIS: Final[tuple[Api[Any], ...]] = (
     documents.API,

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from agent.core.access import RequiredGrant
-from agent.core.schema import ForBrowsers
+from agent.core.schema import ForBrowsers, Named
 from agent.core.units import Count
 from agent.documents.yjs.versions import SUFFIX
 from agent.roleplay.rooms.connection import RoomConnection
@@ -19,7 +19,7 @@ from agent.roleplay.rooms.hub import RoomHub
 from agent.roleplay.rooms.tokens import Access, Grant, issue
 from agent.runtime.api.bodies import Body
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Named
+from agent.runtime.api.declaration import Api, Endpoint
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.openapi import REFUSAL
 from agent.runtime.api.plan import duration

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from agent.core.access import Operation, RequiredGrant
-from agent.core.schema import TEXT, Schema
+from agent.core.schema import TEXT, Named, Schema
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.router import ALL, ONE
@@ -47,17 +47,6 @@ def required(parameter: Parameter) -> Parameter:
 def for_browsers(*parameters: Parameter) -> tuple[Parameter, ...]:
     """Let user tokens send these query parameters. The route's browser rule must confine those that select data."""
     return tuple(parameter._replace(is_for_browsers=True) for parameter in parameters)
-
-
-class Named(NamedTuple):
-    """JSON whose OpenAPI schema is not simply that of one type, under the type's name."""
-
-    name: str
-    source: Any
-    """A type, a literal schema, or a tuple of alternatives."""
-    require: tuple[str, ...] = ()
-    """With `omit`, adapts a shared body type to one route."""
-    omit: tuple[str, ...] = ()
 
 
 class Media(NamedTuple):

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.core.schema import TEXT, Schema, ref, request_schema, response_schema, with_portable_arrays
+from agent.core.schema import TEXT, Named, Schema, ref, request_schema, response_schema, with_portable_arrays
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Content, Endpoint, Media, Named, needs
+from agent.runtime.api.declaration import Api, Content, Endpoint, Media, needs
 from agent.runtime.api.errors import ErrorBody
 
 REFUSAL: Final = Named("Refusal", ErrorBody)

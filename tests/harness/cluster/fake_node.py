@@ -169,7 +169,7 @@ class AdminThread:
             return dict(self.agent.reload)
 
         self.server = AdminServer(self.agent, self.agent.features, reload)
-        self.cluster_api = self.server.api(CLUSTER_SPEC)
+        self.cluster_api = self.server.api(CLUSTER_SPEC.admin)
         await self.agent.start()
         await self.server.start(settings.listen.admin)
         self.address = self.server.address

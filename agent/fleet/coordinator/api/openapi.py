@@ -5,13 +5,12 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from agent import __version__
-from agent.core.schema import Schema, ref, response_schema, with_portable_arrays
-from agent.fleet.coordinator.part import Route
+from agent.core.schema import Named, response_schema, with_portable_arrays
 from agent.runtime.api.errors import ErrorBody
+from agent.runtime.route_docs import RouteDocs, json_content
+from agent.runtime.routes import Route
 
-COMMON: Final[dict[str, Schema]] = {
-    "ApiError": {**response_schema(ErrorBody), "additionalProperties": True},
-}
+_ERROR: Final = Named("ApiError", {**response_schema(ErrorBody), "additionalProperties": True})
 _REFUSALS: Final = {
     "401": "The caller is not authenticated",
     "403": "The caller lacks permission, or the request is cross-site",
@@ -21,32 +20,27 @@ _REFUSALS: Final = {
     "504": "The outcome is unknown",
 }
 _WORDS: Final = re.compile(r"[^A-Za-z0-9]+")
-_PATTERN: Final = re.compile(r"\{(\w+):[^{}]*\}")
 
 
-def document(routes: Iterable[Route], components: dict[str, Schema]) -> dict[str, Any]:
-    """Build the document from routes and the schemas they reference."""
+def document(routes: Iterable[Route]) -> dict[str, Any]:
+    docs = RouteDocs(_ERROR)
     paths: dict[str, Any] = {}
-    refusal = {"content": {"application/json": {"schema": ref("ApiError")}}}
+    refusals = {status: {"description": text, "content": json_content(_ERROR.name)} for status, text in _REFUSALS.items()}
     for route in routes:
-        path = _PATTERN.sub(r"{\1}", route.path)
         method = route.method.lower()
-        operation = dict(route.operation)
-        operation["operationId"] = method + "_" + _WORDS.sub("_", path).strip("_")
-        operation["responses"] = {
-            **{status: {"description": description, **refusal} for status, description in _REFUSALS.items()},
-            **route.operation["responses"],
-        }
+        operation = docs.operation(route)
+        operation["operationId"] = method + "_" + _WORDS.sub("_", route.path).strip("_")
+        operation["responses"] = refusals | operation["responses"]
         operation["x-role"] = route.role
         if route.role != "anyone":
             operation["security"] = [{"token": []}, {"certificate": []}]
-        paths.setdefault(path, {})[method] = operation
+        paths.setdefault(route.path, {})[method] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "Pilotfish coordinator API", "version": __version__},
         "paths": paths,
         "components": {
-            "schemas": with_portable_arrays({**COMMON, **components}),
+            "schemas": with_portable_arrays(docs.schemas),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}, "certificate": {"type": "mutualTLS"}},
         },
     }

@@ -5,17 +5,18 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from agent.core.host_port import host_and_port, join_address
-from agent.fleet.coordinator.access_control import CALLER, ROLES, AccessControl, Caller
+from agent.fleet.coordinator.access_control import CALLER, AccessControl, Caller
 from agent.fleet.coordinator.api.forward import Forwarder, no_leader
 from agent.fleet.coordinator.audit import RECORDED, Audit
-from agent.fleet.coordinator.part import Handler, Route
 from agent.fleet.coordinator.peers import Peer
 from agent.fleet.coordinator.store.interfaces import Conflict, OutcomeUnknown, StoreError, StoreUnavailable, TermOver, TooLarge
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.log import Logger
 from agent.runtime.origin_checks import foreign_site, known_name
+from agent.runtime.routes import Route
 from agent.runtime.runner import make_runner
 from agent.runtime.unix_socket import UnixSocket
 
@@ -27,7 +28,7 @@ class Api:
 
     def __init__(
         self,
-        routes: Iterable[Route],
+        routes: Iterable[tuple[Route, Handler]],
         hosts: tuple[str, ...],
         access_control: AccessControl,
         forwarder: Forwarder,
@@ -48,10 +49,8 @@ class Api:
         self.answers: dict[str, int] = {}
         """Response counts by status class."""
         self.application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[self._errors_as_json])
-        for route in routes:
-            if route.role not in ROLES:
-                raise ValueError(f"{route.method} {route.path}: found role {route.role!r}, expected one of {', '.join(ROLES)}")
-            self.application.router.add_route(route.method, route.path, self._guarded(route))
+        for route, handler in routes:
+            self.application.router.add_route(route.method, route.path, self._guarded(route, handler))
 
     async def start(self, address: str, context: ssl.SSLContext | None) -> None:
         """Raises OSError."""
@@ -79,7 +78,7 @@ class Api:
 
     # -- request handling
 
-    def _guarded(self, route: Route) -> Handler:
+    def _guarded(self, route: Route, handler: Handler) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
             asserted = await self._forwarder.forwarded_caller(request)
             caller = asserted or self._access_control.identify(request)
@@ -90,16 +89,16 @@ class Api:
                     raise no_leader("this replica is no longer the leader")
                 return await self._forwarder.forward(request, caller, self._leader())
             if route.method == "GET" or caller.role == "agent":
-                return await route.handler(request)
-            return await self._audited(route, request, caller)
+                return await handler(request)
+            return await self._audited(route, handler, request, caller)
 
         return handle
 
-    async def _audited(self, route: Route, request: web.Request, caller: Caller) -> web.StreamResponse:
+    async def _audited(self, route: Route, handler: Handler, request: web.Request, caller: Caller) -> web.StreamResponse:
         """Run a mutating handler, and write a generic audit record if it wrote none."""
         recorded: list[int] = []
         RECORDED.set(recorded)  # local to this request's task
-        response = await route.handler(request)
+        response = await handler(request)
         if not recorded and response.status < 400:
             text = (await request.read()).decode("utf-8", "replace")
             await self._audit.record(caller.name, f"{request.method} {route.path}", request.path, after=text or None)

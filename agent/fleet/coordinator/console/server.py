@@ -1,7 +1,6 @@
 """Serves the console page and its JSON overview of agents and services."""
 
 import asyncio
-from collections.abc import Iterable
 from pathlib import Path
 from time import thread_time
 from typing import Final
@@ -9,15 +8,15 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.core.schema import Schema, operation, response_schemas
 from agent.fleet.coordinator.console.components import components
 from agent.fleet.coordinator.console.health import HealthMonitor
 from agent.fleet.coordinator.console.overview import Overview
 from agent.fleet.coordinator.console.stats import agent, services
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import Term
 from agent.fleet.coordinator.workloads.replica import replica_of
-from agent.runtime.pages import Pages
+from agent.runtime.pages import FILE_TYPES, Pages
+from agent.runtime.routes import Route
 
 PAGES: Final = Pages(Path(__file__).parent / "ui")
 AGENTS_MAX: Final = 500
@@ -58,19 +57,21 @@ class ConsolePart(Part):
             monitor.traffic.advance(context.now())
             monitor.record_history(records, context.now())
 
-    def routes(self) -> Iterable[Route]:
-        page = operation("The console", {200: "text/html"})
-        file = operation("A file of the console", {200: "text/html,text/css,text/javascript,image/svg+xml"}, path={"name": "file name"})
-        summary = f"Health and targets, services, consensus, caches, balancing, rooms, and up to {AGENTS_MAX} agents, unhealthy first"
-        return (
-            Route("GET", "/", "anyone", PAGES.index, page, anywhere=True),
-            Route("GET", "/ui/{name}", "anyone", PAGES.file, file, anywhere=True),
-            Route("GET", "/v1/overview", "viewer", self.overview, operation(summary, {200: "Overview"})),
-        )
+    @Route("GET", "/", "anyone", "The console", "text/html", anywhere=True)
+    async def index(self, request: web.Request) -> web.Response:
+        return await PAGES.index(request)
 
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Overview)
+    @Route("GET", "/ui/{name}", "anyone", "A file of the console", FILE_TYPES, parameters={"name": "file name"}, anywhere=True)
+    async def file(self, request: web.Request) -> web.Response:
+        return await PAGES.file(request)
 
+    @Route(
+        "GET",
+        "/v1/overview",
+        "viewer",
+        f"Health and targets, services, consensus, caches, balancing, rooms, and up to {AGENTS_MAX} agents, unhealthy first",
+        Overview,
+    )
     async def overview(self, request: web.Request) -> web.Response:
         async with self._refresh_lock:
             if self.context.now() >= self._expires_at:

@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import web
 
 from agent.core.models.lifecycle import Lifecycle
-from agent.core.schema import Schema, operation, response_schemas
 from agent.core.text import plural
 from agent.fleet.control.core.health import Finding
 from agent.fleet.coordinator.anomaly.incidents import Analyzer, Change
@@ -17,9 +16,10 @@ from agent.fleet.coordinator.anomaly.observations import InsightsReport, Observa
 from agent.fleet.coordinator.anomaly.view import Insights, gauges, view
 from agent.fleet.coordinator.failure.trend import FAILURE_MODEL
 from agent.fleet.coordinator.insights.stored_incidents import StoredIncidents
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import StoreError, Term
 from agent.fleet.coordinator.workloads.replica import service_of
+from agent.runtime.routes import Route
 
 AGENTS_PER_TURN: Final = 200
 AUDIT_PAGE: Final = 200
@@ -110,13 +110,7 @@ class InsightsPart(Part):
             warnings.append(f"incident {incident.id}: the likely cause is {cause}")
         return Finding(plural(len(warnings), "open incident"), warnings)
 
-    def routes(self) -> Iterable[Route]:
-        described = operation("The service map, incidents, predicted failures and advice", {200: "Insights"})
-        return (Route("GET", "/v1/insights", "viewer", self._show, described),)
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Insights)
-
+    @Route("GET", "/v1/insights", "viewer", "The service map, incidents, predicted failures and advice", Insights)
     async def _show(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(view(self._analyzer, self._observations)))
 

@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from agent.core.schema import Schema, operation, response_schemas
+from agent.core.schema import Named
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Prediction
 from agent.fleet.coordinator.audit import AuditEvent
 from agent.fleet.coordinator.failure.budget import (
@@ -37,11 +37,12 @@ from agent.fleet.coordinator.insights.pod_limits import oom_kills
 from agent.fleet.coordinator.insights.restart import RestartError, preflight, restart
 from agent.fleet.coordinator.insights.stored_evidence import StoredEvidence
 from agent.fleet.coordinator.insights.usage_relay import UsageRelay
-from agent.fleet.coordinator.part import Context, Part, Route
+from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord
 from agent.fleet.coordinator.store.interfaces import Term
 from agent.fleet.coordinator.workloads.pod import Pod
 from agent.fleet.coordinator.workloads.replica import pod_key, replica_of, service_of
+from agent.runtime.routes import Route
 
 PREFIX: Final = "recovery/v1/"
 KEEP: Final = 200
@@ -347,12 +348,7 @@ class RecoveryPart(Part):
         if not recovery.running:
             self._short_since.pop(recovery.instance, None)
 
-    def routes(self) -> Iterable[Route]:
-        return (Route("GET", "/v1/recoveries", "viewer", self._list, operation("Recoveries, newest first", {200: "Recoveries"})),)
-
-    def components(self) -> dict[str, Schema]:
-        return response_schemas(Recoveries=list[Recovery])
-
+    @Route("GET", "/v1/recoveries", "viewer", "Recoveries, newest first", Named("Recoveries", list[Recovery]))
     async def _list(self, request: web.Request) -> web.Response:
         return web.json_response(body=msgspec.json.encode(sorted(self._recoveries.values(), key=lambda one: -one.started_at)[:KEEP]))
 

@@ -1,23 +1,23 @@
 """API endpoints for rollouts and restarts."""
 
-from collections.abc import Iterable
 from typing import Any, Final, Literal, TypedDict
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from agent.core.schema import TEXT, Schema, operation, response_schemas
+from agent.core.schema import TEXT, Named
 from agent.core.units import Count
 from agent.fleet.control.core.rollout_text import state_of, warnings_of
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import read_body
-from agent.fleet.coordinator.part import Context, Route
+from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.rollouts.core.steps import RolloutPlan, bar
 from agent.fleet.coordinator.rollouts.declared import SOURCE, DeclaredRollouts
 from agent.fleet.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.fleet.coordinator.rollouts.runner import RolloutsPart
 from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.routes import Route
 
 ACTIONS: Final = ("pause", "resume", "next", "back", "end")
 RESTART_ACTIONS: Final = ("pause", "resume", "stop")
@@ -73,13 +73,17 @@ class RestartStatus(TypedDict):
     plan: dict[str, Any]
 
 
-SCHEMAS: Final[dict[str, Schema]] = {
-    **response_schemas(Rollout=RolloutStatus, Rollouts=list[RolloutStatus], Restart=RestartStatus),
-    # Their durations and shares may be text with a unit, which the types do not show.
-    # Without titles, client generators give these the same class names as the `plan` fields of the responses.
-    "RolloutPlan": {"title": "NewRollout", "type": "object", "properties": {"to": TEXT}, "required": ["to"], "additionalProperties": True},
-    "RestartPlan": {"title": "NewRestart", "type": "object", "additionalProperties": True},
-}
+_ROLLOUT: Final = Named("Rollout", RolloutStatus)
+_RESTART: Final = Named("Restart", RestartStatus)
+# Their durations and shares may be text with a unit, which the types do not show.
+# Without titles, client generators give these the same class names as the `plan` fields of the responses.
+_ROLLOUT_PLAN: Final = Named(
+    "RolloutPlan", {"title": "NewRollout", "type": "object", "properties": {"to": TEXT}, "required": ["to"], "additionalProperties": True}
+)
+_RESTART_PLAN: Final = Named("RestartPlan", {"title": "NewRestart", "type": "object", "additionalProperties": True})
+_SERVICE: Final = {"service": "the service whose traffic is shifted"}
+_ACTION: Final = {**_SERVICE, "action": f"One of {', '.join(ACTIONS)}"}
+_RESTART_ACTION: Final = {"action": f"One of {', '.join(RESTART_ACTIONS)}"}
 
 
 def rollouts_part(context: Context, bounds_s: tuple[float, ...]) -> RolloutsPart:
@@ -88,7 +92,7 @@ def rollouts_part(context: Context, bounds_s: tuple[float, ...]) -> RolloutsPart
     declared = DeclaredRollouts(part)
     part.follow_annotations = declared.follow
     routes = RolloutRoutes(part, declared)
-    part.mount(routes.routes(), SCHEMAS)
+    part.handlers = routes
     context.problem_sources["rollout"] = routes.problems
     return part
 
@@ -98,64 +102,27 @@ class RolloutRoutes:
         self._part = part
         self._declared = declared
 
-    def routes(self) -> Iterable[Route]:
-        path_params = {"service": "the service whose traffic is shifted"}
-        errors = {400: "ApiError", 409: "ApiError"}
-        act = f"One of {', '.join(ACTIONS)}"
-        return (
-            Route("GET", "/v1/rollouts", "viewer", self.all, operation("List rollouts, including finished ones", {200: "Rollouts"})),
-            Route(
-                "GET",
-                "/v1/rollouts/{service}",
-                "viewer",
-                self.show,
-                operation("Get a rollout", {200: "Rollout", 404: "ApiError"}, path=path_params),
-            ),
-            Route(
-                "PUT",
-                "/v1/rollouts/{service}",
-                "operator",
-                self.start,
-                operation(
-                    "Start shifting a service's traffic to another service",
-                    {200: "Rollout", **errors},
-                    body="RolloutPlan",
-                    path=path_params,
-                ),
-            ),
-            Route(
-                "POST",
-                "/v1/rollouts/{service}/{action}",
-                "operator",
-                self.act,
-                operation("Apply a manual action", {200: "Rollout", 404: "ApiError", **errors}, path={**path_params, "action": act}),
-            ),
-            Route("GET", "/v1/restart", "viewer", self.restart, operation("The latest restart of agents", {200: "Restart"})),
-            Route(
-                "PUT",
-                "/v1/restart",
-                "operator",
-                self.begin_restart,
-                operation("Restart agents, a few at a time", {200: "Restart", **errors}, body="RestartPlan"),
-            ),
-            Route(
-                "POST",
-                "/v1/restart/{action}",
-                "operator",
-                self.act_on_restart,
-                operation("Apply a manual action", {200: "Restart", **errors}, path={"action": f"One of {', '.join(RESTART_ACTIONS)}"}),
-            ),
-        )
-
     # -- traffic shifts
 
+    @Route("GET", "/v1/rollouts", "viewer", "List rollouts, including finished ones", Named("Rollouts", list[RolloutStatus]))
     async def all(self, request: web.Request) -> web.Response:
         self._part.fence()
         return web.json_response([self._describe(rollout) for _, rollout in sorted(self._part.rollouts.items())])
 
+    @Route("GET", "/v1/rollouts/{service}", "viewer", "Get a rollout", _ROLLOUT, errors=(404,), parameters=_SERVICE)
     async def show(self, request: web.Request) -> web.Response:
         return web.json_response(self._describe(self._find_rollout(request)))
 
+    @Route(
+        "PUT",
+        "/v1/rollouts/{service}",
+        "operator",
+        "Start shifting a service's traffic to another service",
+        _ROLLOUT,
+        errors=(400, 409),
+        parameters=_SERVICE,
+        body=_ROLLOUT_PLAN,
+    )
     async def start(self, request: web.Request) -> web.Response:
         plan = await read_body(request, RolloutPlan)
         async with self._part.decision_lock:
@@ -168,6 +135,9 @@ class RolloutRoutes:
             rollout = await self._part.start(service, declared or plan, caller(request).name, is_declared=declared is not None)
         return web.json_response(self._describe(rollout))
 
+    @Route(
+        "POST", "/v1/rollouts/{service}/{action}", "operator", "Apply a manual action", _ROLLOUT, errors=(400, 404, 409), parameters=_ACTION
+    )
     async def act(self, request: web.Request) -> web.Response:
         action, actor, part = request.match_info["action"], caller(request).name, self._part
         if action not in ACTIONS:
@@ -245,10 +215,12 @@ class RolloutRoutes:
 
     # -- rolling restarts
 
+    @Route("GET", "/v1/restart", "viewer", "The latest restart of agents", _RESTART)
     async def restart(self, request: web.Request) -> web.Response:
         self._part.fence()
         return web.json_response(_restart(self._part.restart))
 
+    @Route("PUT", "/v1/restart", "operator", "Restart agents, a few at a time", _RESTART, errors=(400, 409), body=_RESTART_PLAN)
     async def begin_restart(self, request: web.Request) -> web.Response:
         plan = await read_body(request, RestartPlan)
         async with self._part.decision_lock:
@@ -256,6 +228,7 @@ class RolloutRoutes:
             restart = await self._part.begin_restart(plan, caller(request).name)
         return web.json_response(_restart(restart))
 
+    @Route("POST", "/v1/restart/{action}", "operator", "Apply a manual action", _RESTART, errors=(400, 409), parameters=_RESTART_ACTION)
     async def act_on_restart(self, request: web.Request) -> web.Response:
         action, actor = request.match_info["action"], caller(request).name
         if action not in RESTART_ACTIONS:

@@ -1,24 +1,17 @@
 """API endpoints for scaling status, policies and the next day's capacity plan."""
 
-from collections.abc import Iterable
+from functools import partial
 from typing import Any, Final, TypedDict
 
 import msgspec
 from aiohttp import web
 from msgspec import field
 
-from agent.core.schema import (
-    ANYTHING,
-    Schema,
-    array,
-    operation,
-    ref,
-    response_schemas,
-)
+from agent.core.schema import ANYTHING, Named, array, response_schema
 from agent.core.units import PLAIN_NAME
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import check_etag, read_body
-from agent.fleet.coordinator.part import Context, Route
+from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.scaling.autoscaler import Autoscaler, Hour
 from agent.fleet.coordinator.scaling.declared import SOURCE
 from agent.fleet.coordinator.scaling.evaluator import SERVICES_MAX, ScalingPart
@@ -26,8 +19,9 @@ from agent.fleet.coordinator.scaling.observations import Observations
 from agent.fleet.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus, contradictions
 from agent.fleet.coordinator.workloads.declarations import latest_declarations
 from agent.runtime.api.errors import ApiError
+from agent.runtime.routes import Route
 
-_PATH: Final = {"service": "name of the service, as agents report it, or SERVICE.NAMESPACE"}
+_service_route: Final = partial(Route, parameters={"service": "name of the service, as agents report it, or SERVICE.NAMESPACE"})
 
 
 class Scaling(ScalingStatus, frozen=True, kw_only=True):
@@ -54,18 +48,16 @@ class ScalingGone(TypedDict):
     removed: str
 
 
-SCHEMAS: Final[dict[str, Schema]] = {
-    **response_schemas(Scaling, ScalingDecision, ScalingGone, ScalingPlan=CapacityPlan),
-    "ScalingPolicy": ANYTHING,  # its durations and shares may be text with a unit, which the type does not show
-    "ScalingServices": array(ref("Scaling")),
-}
-SCHEMAS["Scaling"]["properties"] |= {"policy": ref("ScalingPolicy"), "history": array(ref("ScalingDecision"))}
+_POLICY: Final = Named("ScalingPolicy", ANYTHING)  # its durations and shares may be text with a unit, which the type does not show
+_SCALING: Final = Named("Scaling", response_schema(Scaling))
+_SCALING.source["properties"] |= {"policy": _POLICY, "history": array(Named("ScalingDecision", ScalingDecision))}
+_PLAN: Final = Named("ScalingPlan", CapacityPlan)
 
 
 def scaling_part(context: Context) -> ScalingPart:
     """Build the part together with its endpoints."""
     part = ScalingPart(context)
-    part.mount(ScalingRoutes(part).routes(), SCHEMAS)
+    part.handlers = ScalingRoutes(part)
     return part
 
 
@@ -73,33 +65,17 @@ class ScalingRoutes:
     def __init__(self, part: ScalingPart) -> None:
         self._part = part
 
-    def routes(self) -> Iterable[Route]:
-        one, errors = "/v1/scaling/{service}", {400: "ApiError", 404: "ApiError"}
-        shown = {200: "Scaling", 404: "ApiError"}
-        changed = operation(
-            "Set a service's scaling policy",
-            {200: "Scaling", 400: "ApiError", 409: "ApiError", 412: "ApiError"},
-            body="ScalingPolicy",
-            path=_PATH,
-        )
-        removed = operation("Stop scaling a service", {200: "ScalingGone", 404: "ApiError", 409: "ApiError"}, path=_PATH)
-        plan = operation("The next day's capacity, by the hour: low, expected, high", {200: "ScalingPlan", **errors}, path=_PATH)
-        wake = operation("Scale a service up from zero replicas", {200: "Scaling", **errors}, path=_PATH)
-        return (
-            Route("GET", "/v1/scaling", "viewer", self.all, operation("Services that are scaled", {200: "ScalingServices"})),
-            Route("GET", one, "viewer", self.show, operation("A service: its policy, decisions and their reasons", shown, path=_PATH)),
-            Route("PUT", one, "operator", self.change, changed),
-            Route("DELETE", one, "operator", self.remove, removed),
-            Route("GET", f"{one}/plan", "viewer", self.plan, plan),
-            Route("POST", f"{one}/wake", "operator", self.wake, wake),
-        )
-
+    @Route("GET", "/v1/scaling", "viewer", "Services that are scaled", Named("ScalingServices", array(_SCALING)))
     async def all(self, request: web.Request) -> web.Response:
         return web.json_response([self._describe(autoscaler) for _, autoscaler in sorted(self._autoscalers().items())])
 
+    @_service_route("GET", "/v1/scaling/{service}", "viewer", "A service: its policy, decisions and their reasons", _SCALING, errors=(404,))
     async def show(self, request: web.Request) -> web.Response:
         return web.json_response(self._describe(self._find(request)))
 
+    @_service_route(
+        "PUT", "/v1/scaling/{service}", "operator", "Set a service's scaling policy", _SCALING, errors=(400, 409, 412), body=_POLICY
+    )
     async def change(self, request: web.Request) -> web.Response:
         policy = await read_body(request, ScalingPolicy)
         autoscalers, name = self._autoscalers(), request.match_info["service"]
@@ -123,6 +99,7 @@ class ScalingRoutes:
             choices = " or ".join(f"{name}.{namespace}" for namespace in namespaces)
             raise ApiError(400, "bad_request", f"found replicas of {name} in several namespaces, expected a policy named {choices}")
 
+    @_service_route("DELETE", "/v1/scaling/{service}", "operator", "Stop scaling a service", ScalingGone, errors=(404, 409))
     async def remove(self, request: web.Request) -> web.Response:
         name = self._find(request).name
         async with self._part.policy_lock:
@@ -131,12 +108,16 @@ class ScalingRoutes:
             await self._part.set_policy(name, None, caller(request).name)
         return web.json_response(ScalingGone(removed=name))
 
+    @_service_route(
+        "GET", "/v1/scaling/{service}/plan", "viewer", "The next day's capacity, by the hour: low, expected, high", _PLAN, errors=(400, 404)
+    )
     async def plan(self, request: web.Request) -> web.Response:
         autoscaler = self._find(request)
         hours = autoscaler.plan()
         reason = "" if hours else "less than a day of its load is known"
         return web.json_response(msgspec.to_builtins(CapacityPlan(service=autoscaler.name, hours=hours, why=reason)))
 
+    @_service_route("POST", "/v1/scaling/{service}/wake", "operator", "Scale a service up from zero replicas", _SCALING, errors=(400, 404))
     async def wake(self, request: web.Request) -> web.Response:
         autoscaler = self._find(request)
         await self._part.context.audit.record(caller(request).name, "scaling.wake", autoscaler.name, term=self._part.fence())

@@ -1,6 +1,5 @@
 """API endpoints for shard sets: status, plan previews and manual overrides."""
 
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -9,11 +8,11 @@ from msgspec import Struct
 
 from agent.core.placement.model import RebalancePlan
 from agent.core.placement.slots import SLOTS, slot_of
-from agent.core.schema import TEXT, Schema, operation, request_schema, response_schemas
+from agent.core.schema import TEXT, Named, Schema, request_schema
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import check_etag, read_body
 from agent.fleet.coordinator.migrations import OVERRIDE_NAMES, SHARD_POLICY_NAMES
-from agent.fleet.coordinator.part import Context, Route
+from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.shards.assigner import ShardsPart
 from agent.fleet.coordinator.shards.controller import ShardController
 from agent.fleet.coordinator.shards.planner import ShardPlanner
@@ -22,8 +21,10 @@ from agent.fleet.coordinator.shards.views import PlanView, ShardSet, ShardSets, 
 from agent.fleet.coordinator.workloads.pods import NAMESPACE
 from agent.proxy.routing.spelling import plain_spelling
 from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.routes import Route
 
 _SET: Final = {"set": "name of the shard set"}
+_KEY: Final = {"key": "also return this key's slot and owner"}
 
 
 class MoveOrder(Struct, frozen=True, forbid_unknown_fields=True):
@@ -47,17 +48,16 @@ def _with_units(schema: Schema) -> Schema:
     return schema | {"properties": {name: one if "enum" in one else {"anyOf": [one, TEXT]} for name, one in schema["properties"].items()}}
 
 
-SCHEMAS: Final = response_schemas(ShardSets, ShardSet, ShardPlan=PlanView) | {
-    "ShardPolicy": _with_units(request_schema(PolicyUpdate)),
-    "ShardMove": request_schema(MoveOrder),
-    "ShardOwner": request_schema(AgentOrder),
-}
+_PLAN: Final = Named("ShardPlan", PlanView)
+_POLICY: Final = Named("ShardPolicy", _with_units(request_schema(PolicyUpdate)))
+_MOVE: Final = Named("ShardMove", MoveOrder)
+_OWNER: Final = Named("ShardOwner", request_schema(AgentOrder))
 
 
 def shards_part(context: Context) -> ShardsPart:
     """Build the part together with its endpoints."""
     part = ShardsPart(context)
-    part.mount(ShardRoutes(part).routes(), SCHEMAS)
+    part.handlers = ShardRoutes(part)
     return part
 
 
@@ -65,82 +65,21 @@ class ShardRoutes:
     def __init__(self, part: ShardsPart) -> None:
         self._part = part
 
-    def routes(self) -> Iterable[Route]:
-
-        key = {"key": "also return this key's slot and owner"}
-        errors = {400: "ApiError", 404: "ApiError"}
-        return (
-            Route("GET", "/v1/shards", "viewer", self.sets, operation("List shard sets and excluded agents", {200: "ShardSets"})),
-            Route(
-                "GET",
-                "/v1/shards/{set}",
-                "viewer",
-                self.show,
-                operation("Get a shard set", {200: "ShardSet", 404: "ApiError"}, key, path=_SET),
-            ),
-            Route(
-                "GET",
-                "/v1/shards/{set}/plan",
-                "viewer",
-                self.plan,
-                operation("Pending shard moves", {200: "ShardPlan", **errors}, path=_SET),
-            ),
-            Route(
-                "POST",
-                "/v1/shards/{set}/plan",
-                "operator",
-                self.apply,
-                operation("Apply the plan", {200: "ShardPlan", **errors}, path=_SET),
-            ),
-            Route(
-                "PUT",
-                "/v1/shards/{set}/policy",
-                "operator",
-                self.policy,
-                operation(
-                    "Set the placement policy", {200: "ShardPolicy", 400: "ApiError", 412: "ApiError"}, body="ShardPolicy", path=_SET
-                ),
-            ),
-            Route(
-                "POST",
-                "/v1/shards/{set}/move",
-                "operator",
-                self.move,
-                operation("Move slots to an agent", {200: "ShardPlan", **errors}, body="ShardMove", path=_SET),
-            ),
-            Route(
-                "POST",
-                "/v1/shards/{set}/forgive",
-                "operator",
-                self.forgive,
-                operation("Release slots that were quarantined for crashing their owners", {200: "ShardSet", 404: "ApiError"}, path=_SET),
-            ),
-            Route(
-                "PUT",
-                "/v1/shard-owners/{agent}",
-                "operator",
-                self.agent,
-                operation(
-                    "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (removed)",
-                    {200: "ShardOwner", 409: "ApiError", **errors},
-                    body="ShardOwner",
-                    path={"agent": "its id"},
-                ),
-            ),
-        )
-
     # -- queries
 
+    @Route("GET", "/v1/shards", "viewer", "List shard sets and excluded agents", ShardSets)
     async def sets(self, request: web.Request) -> web.Response:
         controller = self._controller()
         rows = [row(controller, planner, self._part.context.wall()) for _, planner in sorted(controller.planners.items())]
         overrides = controller.overrides
         return web.json_response(ShardSets(sets=rows, drained=sorted(overrides.drained), removed=sorted(overrides.removed)))
 
+    @Route("GET", "/v1/shards/{set}", "viewer", "Get a shard set", ShardSet, errors=(404,), parameters=_KEY | _SET)
     async def show(self, request: web.Request) -> web.Response:
         controller, planner = self._find_set(request)
         return self._details(controller, planner, request.query.get("key"))
 
+    @Route("GET", "/v1/shards/{set}/plan", "viewer", "Pending shard moves", _PLAN, errors=(400, 404), parameters=_SET)
     async def plan(self, request: web.Request) -> web.Response:
         controller, planner = self._find_set(request)
         change = planner.next(
@@ -155,6 +94,7 @@ class ShardRoutes:
 
     # -- operator actions
 
+    @Route("POST", "/v1/shards/{set}/plan", "operator", "Apply the plan", _PLAN, errors=(400, 404), parameters=_SET)
     async def apply(self, request: web.Request) -> web.Response:
         async with self._part.decision_lock:
             controller, planner = self._find_placed_set(request)
@@ -163,6 +103,9 @@ class ShardRoutes:
                 await self._part.commit_change(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
+    @Route(
+        "PUT", "/v1/shards/{set}/policy", "operator", "Set the placement policy", _POLICY, errors=(400, 412), parameters=_SET, body=_POLICY
+    )
     async def policy(self, request: web.Request) -> web.Response:
         update = await read_body(request, PolicyUpdate, SHARD_POLICY_NAMES)
         for namespace in update.namespaces or ():
@@ -175,6 +118,7 @@ class ShardRoutes:
             await self._part.set_policy(controller, name, update.policy(), caller(request).name, update.namespaces)
         return web.json_response(controller.planners[name].policy_json())
 
+    @Route("POST", "/v1/shards/{set}/move", "operator", "Move slots to an agent", _PLAN, errors=(400, 404), parameters=_SET, body=_MOVE)
     async def move(self, request: web.Request) -> web.Response:
         body = await read_body(request, MoveOrder)
         start, end = (_slot(body.key), _slot(body.key) + 1) if body.key else (body.start, body.end)
@@ -192,12 +136,31 @@ class ShardRoutes:
                 await self._part.commit_change(controller, change, caller(request).name)
         return _plan(change.plan if change is not None else None)
 
+    @Route(
+        "POST",
+        "/v1/shards/{set}/forgive",
+        "operator",
+        "Release slots that were quarantined for crashing their owners",
+        ShardSet,
+        errors=(404,),
+        parameters=_SET,
+    )
     async def forgive(self, request: web.Request) -> web.Response:
         async with self._part.decision_lock:
             controller, planner = self._find_set(request)
             await self._part.forgive(planner, caller(request).name)
         return self._details(controller, planner, None)
 
+    @Route(
+        "PUT",
+        "/v1/shard-owners/{agent}",
+        "operator",
+        "Move all shards off an agent (drained), or declare an unresponsive agent permanently gone (removed)",
+        _OWNER,
+        errors=(400, 404, 409),
+        parameters={"agent": "its id"},
+        body=_OWNER,
+    )
     async def agent(self, request: web.Request) -> web.Response:
         body = await read_body(request, AgentOrder, OVERRIDE_NAMES)
         agent = request.match_info["agent"]

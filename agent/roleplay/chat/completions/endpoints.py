@@ -7,10 +7,10 @@ from msgspec import Struct
 from msgspec.json import Decoder
 
 from agent.core.access import RequiredGrant
-from agent.core.schema import ANYTHING
+from agent.core.schema import ANYTHING, Named
 from agent.roleplay.chat.turns import api_keys
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Media, Named, Parameter, needs
+from agent.runtime.api.declaration import Api, Endpoint, Media, Parameter, needs
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import UserRequest
 

@@ -11,12 +11,12 @@ from agent.access.api_guard import ApiGuard
 from agent.access.audit import AuditLog
 from agent.access.policy import Policy
 from agent.core.access import RequiredGrant
-from agent.core.schema import ForBrowsers
+from agent.core.schema import ForBrowsers, Named
 from agent.framework.access_config import AccessConfig
 from agent.roleplay.browser.routes import open_routes
 from agent.runtime.api.bodies import Body
 from agent.runtime.api.config import ApiConfig
-from agent.runtime.api.declaration import Api, Endpoint, Named, Parameter, for_browsers, needs
+from agent.runtime.api.declaration import Api, Endpoint, Parameter, for_browsers, needs
 from agent.runtime.api.openapi import REFUSAL
 from agent.runtime.api.router import ALL
 from agent.runtime.api.server import ApiServer

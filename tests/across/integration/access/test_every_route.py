@@ -1,11 +1,10 @@
-"""Sends a request to every route that a running agent documents or a feature registers."""
+"""Sends a request to every route that a running agent documents."""
 
 import json
 import re
 
 import pytest
 
-from agent.app.registry import FEATURES
 from tests.harness.access import STATE, send, token
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.live import LiveClient
@@ -38,7 +37,7 @@ def agent(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def routes(agent):
-    found = {route for spec in FEATURES for route in spec.routes}
+    found = {"HEAD /status", "HEAD /prefetch", "HEAD /prefetch/samples"}
     for document in ("/openapi.json", "/v1/openapi.json"):
         for path, methods in json.loads(send(agent, "viewer", f"GET {document}")[1])["paths"].items():
             found |= {f"{method.upper()} {re.sub('{.*?}', '1', path)}" for method in methods if method != "parameters"}

@@ -7,7 +7,6 @@ import urllib.request
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +17,6 @@ from prometheus_client.parser import text_string_to_metric_families as parse_pro
 
 from agent.admin.metric_definitions import definitions
 from agent.admin.openapi import build_document
-from agent.admin.server import AdminServer
 from agent.app.reference import CATALOGUE, DOCUMENT, PROCESS, sample_names
 from agent.app.registry import FEATURES
 from pilotfish.errors import error_of
@@ -68,21 +66,6 @@ def test_the_document_is_openapi_and_served() -> None:
     OpenAPIV31SpecValidator(DOCUMENT).validate()
     identifiers = [operation["operationId"] for methods in DOCUMENT["paths"].values() for operation in methods.values()]
     assert len(set(identifiers)) == len(identifiers)
-
-
-def test_every_route_is_documented_and_every_documented_one_exists() -> None:
-    server = AdminServer(SimpleNamespace(specs=FEATURES, admin_middlewares=[]), None, None)  # type: ignore[arg-type] # none is asked
-    routes = [(route.method.lower(), route.resource.canonical) for route in server._application().router.routes() if route.resource]
-    assert {one for one in routes if one[0] != "head"} == {
-        (method, path) for path, methods in DOCUMENT["paths"].items() for method in methods
-    }
-
-
-def test_the_page_names_every_endpoint() -> None:
-    page = (ROOT / "docs" / "reference" / "api.md").read_text()
-    for path, methods in DOCUMENT["paths"].items():
-        for method, operation in methods.items():
-            assert f"| `{method.upper()}` | `{path}` | {operation['summary']} |" in page
 
 
 def test_health_listener_is_read_only_and_hides_settings() -> None:
@@ -155,7 +138,7 @@ def test_every_documented_endpoint_and_status_is_called_somewhere_above() -> Non
     """Tested separately: `/metrics`, `/drain`, not-ready responses, cluster, consensus, the page, and `/load` with a cluster
     (tests/proxy/integration/mesh/test_purges.py).
     """
-    covered = build_document(spec for spec in FEATURES if spec.name == "prefetch")["paths"]
+    covered = build_document([spec for spec in FEATURES if spec.name == "prefetch"])["paths"].keys() - {"/", "/ui/{name}"}
     called = {(path, method, status) for method, path, _, _, status in CALLS}
     documented = {
         (path, method, int(status))

@@ -3,10 +3,10 @@
 import asyncio
 from hashlib import sha256
 from unittest.mock import AsyncMock, Mock
+from urllib.parse import unquote
 
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import make_mocked_request
 from msgspec import json
 
 from agent.access.admin_guard import AdminGuard
@@ -17,6 +17,8 @@ from agent.access.member_guard import GrantGuard
 from agent.access.member_rules import on_document
 from agent.access.policy import Policy
 from agent.access.system_guard import SystemGuard
+from agent.admin.openapi import all_routes
+from agent.app.registry import FEATURES
 from agent.consensus.machine.machine import Machine
 from agent.consensus.state import endpoints as state
 from agent.consensus.state.context import StateContext
@@ -33,6 +35,7 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import NUMBER_MAX, CallPlan, Sender, split_target
 from agent.runtime.api.router import ALL, Router
 from tests.across.unit.access.test_grants import IDENTITY, status_of
+from tests.harness.admin_routes import routed_request
 
 ROLES = ("agent", "viewer", "operator", "admin")
 """Each has a token with its name."""
@@ -90,9 +93,7 @@ class Guarded:
 
 def admin_request(line, token):
     headers = {"Authorization": f"Bearer {token}"} if token else {}
-    request = make_mocked_request(*line.split(), headers, transport=connection())
-    request.match_info.route.resource.canonical = request.path
-    return request
+    return routed_request(line, headers=headers, transport=connection())
 
 
 def serve_admin(agent, line, token, error=None):
@@ -110,23 +111,59 @@ def is_local(monkeypatch):
     return check
 
 
-@pytest.mark.parametrize(
-    ("line", "roles", "is_audited"),
-    [
-        ("GET /healthz", "agent viewer operator admin", False),
-        ("HEAD /status", "viewer operator admin", False),
-        ("POST /load", "agent admin", False),
-        ("POST /withdraw", "operator admin", True),
-        *[(line, "admin", True) for line in ("GET /reload", "PUT /reload", "POST /status", "DELETE /status", "PUT /", "DELETE /")],
-    ],
+ADMITTED = {
+    "anyone": ROLES,
+    "agent": ("agent", "admin"),
+    "viewer": ("viewer", "operator", "admin"),
+    "operator": ("operator", "admin"),
+    "admin": ("admin",),
+}
+ADMIN_ROUTES = [
+    ("anyone", "GET", "/healthz /readyz /readyz/outbound / /ui/app.js"),
+    ("agent", "POST", "/load /objectives /route"),
+    ("viewer", "GET", "/metrics /config /clusters /cache /routes /status /plugins /debug/loop /openapi.json /why /why/recent"),
+    ("viewer", "GET", "/cluster /cluster/members /cluster/wan /cluster/holders /cluster/health /cluster/keys /cluster/events"),
+    ("viewer", "GET", "/cluster/mesh /cluster/cache /insights /prefetch"),
+    ("viewer", "GET", "/consensus /consensus/members /consensus/mode /consensus/limits /consensus/regions"),
+    ("operator", "POST", "/cache/purge /reload /withdraw /drain /cluster/ping /consensus/transfer /consensus/snapshot"),
+    ("admin", "GET", "/backup /backup/erasures /prefetch/samples"),
+    ("admin", "POST", "/cluster/keys /cluster/leave /cluster/remove /prefetch/model"),
+    ("admin", "POST", "/consensus/add /consensus/remove /consensus/mode /consensus/limits"),
+    ("admin", "POST", "/consensus/regions/add /consensus/regions/remove /consensus/regions/retire"),
+    ("admin", "POST", "/consensus/regions/transfer /consensus/regions/recover /consensus/regions/join"),
+]
+"""Each route's role, stated apart from its declaration so that a change of role takes two edits."""
+DECLARED = {f"{method} {path}": role for role, method, paths in ADMIN_ROUTES for path in paths.split()}
+HEADS = {line.replace("GET", "HEAD"): role for line, role in DECLARED.items() if line.startswith("GET")}
+UNDECLARED = (
+    "GET /reload",
+    "PUT /reload",
+    "POST /status",
+    "DELETE /status",
+    "PUT /",
+    "DELETE /",
+    "HEAD /reload",
+    "GET /unknown",
+    "GET /cluster/unknown",
+    "PUT /cluster/keys",
+    "GET /cluster%2Fmembers",
 )
-def test_the_roles_that_an_admin_route_admits(is_local, line, roles, is_audited):
+
+
+def test_the_table_of_roles_has_every_admin_route():
+    assert DECLARED.keys() == {f"{route.method} {route.path.format(name='app.js')}" for route in all_routes(FEATURES)}
+
+
+@pytest.mark.parametrize(("line", "needed"), (DECLARED | HEADS | dict.fromkeys(UNDECLARED, "admin")).items())
+def test_the_roles_that_an_admin_route_admits(is_local, line, needed):
+    assert serve_admin(Guarded(), line, "").status == (200 if needed == "anyone" else 401)
+    is_audited = needed in ("operator", "admin")
     for role in ROLES:
         agent = Guarded()
-        is_admitted = role in roles.split()
+        is_admitted = role in ADMITTED[needed]
         response = serve_admin(agent, line, role)
         assert (response.status, response.headers.get("WWW-Authenticate")) == (200 if is_admitted else 403, None), role
-        expected = [f"{role} 192.0.2.1 {line} {response.status}"] if is_audited or not is_admitted else []
+        expected = [f"{role} 192.0.2.1 {unquote(line)} {response.status}"] if is_audited or not is_admitted else []
         assert agent.recorded("caller", "peer", "action", "status") == expected
 
 

@@ -10,6 +10,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 from agent import features
+from agent.admin.api import AdminApi
 from agent.admin.metric_definitions import METRICS
 from agent.admin.server import AdminServer
 from agent.app.agent import Agent
@@ -34,11 +35,11 @@ def test_every_feature_package_is_registered():
 def test_spec_refers_to_things_that_exist(spec):
     assert not spec.factory or issubclass(resolve(spec.factory), Feature)
     assert not spec.validate or callable(resolve(spec.validate))
-    assert all(callable(getattr(resolve(spec.admin), name)) for name in spec.routes.values())
+    assert not spec.admin or issubclass(resolve(spec.admin.handlers), AdminApi)
     assert all(issubclass(resolve(part), Part) for part in spec.coordinator_parts)
     assert set(spec.requires) <= {other.name for other in FEATURES}
     assert {path.split(".")[0] for path in (*spec.sections, *spec.reloadable, *spec.secrets)} <= set(Settings.__struct_fields__)
-    assert not spec.status or spec.status.keys() == resolve(spec.openapi).STATUS.keys()
+    assert not spec.status or spec.status.keys() == resolve(spec.status_types).keys()
     for name, command in spec.commands.items():
         assert COMMANDS[name] == command
         assert callable(resolve(f"{command[0]}:run"))
@@ -72,6 +73,7 @@ def test_specs_import_no_implementation():
 def test_disabled_features_load_only_their_spec_and_config():
     loaded = modules_after(f"""
 import asyncio
+from aiohttp import ClientSession
 import agent.cli.commands.agent
 from agent.admin.metrics import render
 from agent.admin.server import AdminServer
@@ -84,7 +86,8 @@ async def main():
     admin = AdminServer(agent, agent.features, None)
     await agent.start()
     await admin.start("127.0.0.1:0")
-    await admin.status(None)
+    async with ClientSession(f"http://{{admin.address}}") as session:
+        assert [(await session.get(path)).status for path in ("/status", "/clusters", "/routes", "/unknown")] == [200, 200, 200, 404]
     await render(agent, agent.features)
 
 asyncio.run(main())

@@ -11,14 +11,12 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from agent.app.reference import DOCUMENT
-from agent.features.cluster import openapi as cluster_openapi
 from agent.features.cluster.views import MATRIX_MAX, latency
-from agent.features.shared_cache import openapi as cache_openapi
 from agent.runtime import events
 from tests.harness.cluster.fake_node import KEY, OTHER_KEY, AdminThread, FakeNode, configuration, fingerprint, member
 from tests.harness.wait import wait_until
 
-PATHS = {**cluster_openapi.PATHS, **cache_openapi.PATHS}
+PATHS = {path: methods for path, methods in DOCUMENT["paths"].items() if path.split("/")[1] in ("cluster", "", "ui")}
 HOSTILE = "<img src=x onerror=alert(1)>\nevent: join\n\n"
 
 

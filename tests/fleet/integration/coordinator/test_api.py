@@ -13,9 +13,10 @@ from aiohttp import web
 from jsonschema import Draft202012Validator
 
 from agent.app.settings import parse
-from agent.core.schema import ANYTHING, operation
+from agent.core.schema import ANYTHING, Named
 from agent.fleet.coordinator.access_control import caller
-from agent.fleet.coordinator.part import Part, Route
+from agent.fleet.coordinator.part import Part
+from agent.runtime.routes import Route
 from tests.harness.coordinator.api import ROLES, Replicas, token
 from tests.harness.coordinator.processes import ask
 
@@ -27,19 +28,11 @@ class Trial(Part):
 
     name = "trial"
 
-    def routes(self) -> list[Route]:
-        named = operation("Do it", {200: "Anything"}, path={"name": "of what"})
-        return [
-            Route("POST", "/v1/trial/{name}", "operator", self.do, named),
-            Route("POST", "/v1/fault", "admin", self.fault, operation("Fail", {200: "Anything"})),
-        ]
-
-    def components(self) -> dict[str, Any]:
-        return {"Anything": ANYTHING}
-
+    @Route("POST", "/v1/trial/{name}", "operator", "Do it", Named("Anything", ANYTHING), parameters={"name": "of what"})
     async def do(self, request: web.Request) -> web.Response:
         return web.json_response({"by": self.context.identity, "body": await request.json(), "caller": caller(request).name})
 
+    @Route("POST", "/v1/fault", "admin", "Fail", Named("Anything", ANYTHING))
     async def fault(self, request: web.Request) -> web.Response:
         raise RuntimeError("a secret")
 
@@ -67,17 +60,8 @@ def test_openapi_document_gives_each_route_a_role(pair: Replicas) -> None:
 
 
 def test_route_without_a_role_is_rejected() -> None:
-    class Careless(Part):
-        name = "careless"
-
-        def routes(self) -> list[Route]:
-            return [Route("GET", "/v1/careless", "", self.get, operation("", {200: "Status"}))]  # type: ignore[arg-type]
-
-        async def get(self, request: web.Request) -> web.Response:
-            raise AssertionError
-
     with pytest.raises(ValueError, match=r"GET /v1/careless: found role ''"):
-        Replicas(made=(Careless,))
+        Route("GET", "/v1/careless", "", "Forget the role", "text/plain")
 
 
 def test_documented_configurations_are_valid() -> None:

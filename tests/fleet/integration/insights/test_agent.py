@@ -8,7 +8,7 @@ import jsonschema
 import pytest
 import yaml
 
-from agent.features.insights.openapi import COMPONENTS
+from agent.app.reference import DOCUMENT
 from tests.harness.agent import AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.proxy.client import RawClient
@@ -31,7 +31,7 @@ def test_every_source_feeds_signals_and_a_filling_pool_is_predicted(tmp_path):
             agent.post("/load", {"metrics": {"pool": 3, "pool_limit": 20}, "ttl": 300})
             wait_until(lambda: any(event.get("signal") == "db_busy" for event in agent.events), "a prediction", 120)
             found = agent.get("/insights")
-            jsonschema.validate(found, COMPONENTS["Insights"])
+            jsonschema.validate(found, DOCUMENT["components"]["schemas"]["Insights"])
             assert {"memory", "descriptors", "queue", "errors", "disk", f"disk:{tmp_path}"} < found["signals"].keys()
             assert found["problems"] == {"limits": "no source reports typo"}
             assert agent.metric("pilotfish_signal_usage_ratio", signal="pool") == 0.15

@@ -4,7 +4,7 @@ import httpx
 import jsonschema
 import pytest
 
-from agent.features.routing.openapi import COMPONENTS
+from agent.app.reference import DOCUMENT
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service
 from agent.proxy.routing.decision import RouteRequest, decide
@@ -39,7 +39,7 @@ def test_a_user_is_routed_where_the_proxy_sends_them(agent, endpoints):
             decision = agent.post("/route", {"request_type": "ai_inference", "user_id": user})
             assert (decision["endpoint"], decision["unused"]) == (served_by, [])
             assert decision["confidence"] > 0.5 and decision["predicted_latency_ms"] > 0
-    jsonschema.validate(decision, COMPONENTS["RouteDecision"])
+    jsonschema.validate(decision, DOCUMENT["components"]["schemas"]["RouteDecision"])
 
 
 def test_catch_all_service_reports_ignored_fields(agent):

@@ -1,16 +1,6 @@
-"""The OpenAPI description of the backup routes."""
+"""The response of `GET /backup/erasures`."""
 
-from typing import Any, Final, NotRequired, TypedDict
-
-from agent.core.schema import operation, response_schemas
-
-
-def download_operation(error: str) -> dict[str, Any]:
-    return operation(
-        "Download a backup of state and documents",
-        {200: "application/octet-stream", 403: error, 404: error, 409: error, 503: error},
-        query={"stale": "`true` saves the local replica without asking a quorum"},
-    )
+from typing import NotRequired, TypedDict
 
 
 class ErasedSubject(TypedDict):
@@ -35,10 +25,3 @@ class ErasureList(TypedDict):
     """The records that could not be read."""
     joining: bool
     """The replica has not caught up, so the list may be incomplete."""
-
-
-_ERASURES: Final = operation(
-    "List the erased subjects and revoked keys, to keep beside the backups", {200: "ErasureList", 403: "Error", 404: "Error", 503: "Error"}
-)
-COMPONENTS: Final = response_schemas(ErasureList)
-PATHS: Final = {"/backup": {"get": download_operation("Error")}, "/backup/erasures": {"get": _ERASURES}}
