@@ -13,6 +13,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
+_TCP_NOTSENT_LOWAT: Final = 0x201 if sys.platform == "darwin" else 25
+"""A Python that was built against old headers, such as conda-forge's, lacks the name although the kernel has the option."""
 _TCP_CLOSE: Final = b"\x07"
 _DELIVERY_RATE: Final = struct.Struct("160xQ")
 """tcpi_delivery_rate of Linux's `struct tcp_info`."""
@@ -91,9 +93,9 @@ def round_trip_and_losses(transport: Any) -> tuple[float, int]:
 def limit_unsent(transport: Any, size: int) -> None:
     """Keep the kernel from accepting more than about `size` bytes that it cannot send yet. 0 restores the system's default."""
     sock = transport.get_extra_info("socket")
-    if sock is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    if sock is not None:
         with contextlib.suppress(OSError):  # already reset, or not TCP
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
 
 
 def read_remaining(transport: asyncio.BaseTransport) -> bytes:

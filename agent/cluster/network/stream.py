@@ -2,7 +2,6 @@
 
 import asyncio
 import secrets
-import socket
 from collections import deque
 from contextlib import suppress
 from time import monotonic
@@ -12,7 +11,7 @@ from agent.cluster.network.core.windows import SEGMENT_BYTES, WINDOW_MAX, WINDOW
 from agent.cluster.network.messages import Accept, Ack, Body, Open, Packet, Reset, Segment
 from agent.cluster.network.router import Route, Router
 from agent.core.backoff import Backoff
-from agent.runtime.sockets import enable_keepalive, is_down, reset
+from agent.runtime.sockets import enable_keepalive, is_down, limit_unsent, reset
 
 ACK_DELAY_S: Final = 0.005
 RETRANSMIT_S: Final = 1.0
@@ -82,10 +81,8 @@ class Stream(asyncio.BufferedProtocol):
             self._reset_socket()
             return
         self._transport.set_write_buffer_limits(WINDOW_MIN * SEGMENT_BYTES)
-        sock = transport.get_extra_info("socket")
-        enable_keepalive(sock)
-        with suppress(OSError, AttributeError):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        enable_keepalive(transport.get_extra_info("socket"))
+        limit_unsent(transport, UNSENT_BYTES_MAX)
         self._retransmit(monotonic())
         self._advance()
 
