@@ -7,10 +7,10 @@ of two regions carry out the app's Dockerfile in a folder.
 import contextlib
 import os
 import re
-import select
 import signal
 import subprocess
 from dataclasses import dataclass
+from multiprocessing.connection import wait as readable
 
 from tests.harness.agent import ROOT
 
@@ -59,7 +59,7 @@ class Terminal(contextlib.AbstractContextManager):
         out, err = (self._logs / f"{len(self._commands)}.{name}" for name in ("out", "err"))
         script = f"trap 'failed=$?' ERR; failed=0\n{{ {step.command}\n}} >'{out}' 2>'{err}' </dev/null\necho $(($? | failed))"
         print(script, file=self._shell.stdin, flush=True)
-        is_done = select.select([self._shell.stdout], [], [], self._timeout_s)[0]
+        is_done = readable([self._shell.stdout], self._timeout_s)
         status = self._shell.stdout.readline().strip() if is_done else "still running"
         output = out.read_text()
         report = f"$ {step.command}\nstatus: {status}\n{output}{err.read_text()}\nexpected:\n{step.expected}"

@@ -1,11 +1,11 @@
 """Crashes during moves, dead shards, replicas and TLS."""
 
-import select
 import signal
 import socket
 import sys
 import time
 from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait as readable
 
 import psutil
 import psycopg
@@ -159,7 +159,7 @@ def test_silent_replica_is_avoided_after_a_client_gives_up(server, tmp_path):
                     pass  # until the router has given up too
             db.execute("SET pilotfish.max_lag = '5s'")
             assert db.execute(read).fetchall() == [(0,)]
-            assert not select.select([replica], [], [], 0)[0], "the router tried the replica again"
+            assert not readable([replica], 0), "the router tried the replica again"
 
 
 def test_swapped_addresses_are_refused(server, tmp_path):

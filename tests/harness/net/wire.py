@@ -2,10 +2,10 @@
 
 import fcntl
 import os
-import select
 import struct
 import threading
 from heapq import heappop, heappush
+from multiprocessing.connection import wait as readable
 from random import Random
 from time import monotonic
 
@@ -50,7 +50,7 @@ class Wire:
         random = Random(1)
         while self._open:
             timeout_s = max(0.0, in_flight[0][0] - monotonic()) if in_flight else 0.1
-            for device in select.select(list(self._opposite), [], [], timeout_s)[0]:
+            for device in readable(list(self._opposite), timeout_s):
                 packet, now = os.read(device, 2048), monotonic()
                 if random.random() >= self.loss and busy_until[device] - now < BUFFER_S:
                     busy_until[device] = max(now, busy_until[device]) + 8 * len(packet) / self.bits_per_s

@@ -1,9 +1,9 @@
 """A TCP proxy in front of a PostgreSQL server that runs an action when a client sends given bytes."""
 
-import select
 import socket
 import threading
 from contextlib import suppress
+from multiprocessing.connection import wait as readable
 
 
 class Tripwire:
@@ -38,7 +38,7 @@ class Tripwire:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             on_reply = None
             while True:
-                for source in select.select([client, server], [], [])[0]:
+                for source in readable([client, server]):
                     if not (data := source.recv(65536)):
                         return
                     action = on_reply if source is server else None

@@ -14,13 +14,13 @@ import importlib
 import json
 import os
 import runpy
-import select
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
+from multiprocessing.connection import wait as readable
 from pathlib import Path
 from typing import Any
 
@@ -103,7 +103,7 @@ class ForkedProcess:
 
     def _reap(self, timeout: float | None) -> int:
         if self.returncode is None:
-            if not select.select([self._ended], [], [], timeout)[0]:
+            if not readable([self._ended], timeout):
                 raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
             self.returncode = os.waitstatus_to_exitcode(int(os.read(self._ended, 16)))
             os.close(self._ended)
@@ -168,7 +168,7 @@ class _ForkServer:
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._wake)
         while True:
-            ready = select.select([self._orders, self._woken], [], [])[0]
+            ready = readable([self._orders, self._woken])
             if self._woken in ready:
                 os.read(self._woken, 4096)
                 self._reap()

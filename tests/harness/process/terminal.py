@@ -4,13 +4,13 @@ import fcntl
 import os
 import pty
 import re
-import select
 import signal
 import struct
 import subprocess
 import termios
 import time
 from collections.abc import Sequence
+from multiprocessing.connection import wait as readable
 from pathlib import Path
 
 BOUND_S = 60.0
@@ -63,7 +63,7 @@ class Terminal:
 
     def _read(self, patience_s: float) -> bool:
         """Read available output. Returns False at EOF."""
-        ready, _, _ = select.select([self.master], [], [], patience_s)
+        ready = readable([self.master], patience_s)
         if not ready:
             return self.process.poll() is None
         try:

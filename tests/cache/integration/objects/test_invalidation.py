@@ -178,7 +178,10 @@ NewestStamps.get = unknown
 A_BURST_LOSES_INVALIDATIONS = """
 from agent.cache.objects.gossip import GossipSender
 GossipSender.deliver = GossipSender.offer
+import agent.cache.http.outbox as outbox
+outbox.RATE = 5.0
 """
+"""At the usual rate, the queue has room again within milliseconds, so whether a change meets a full queue would be a matter of luck."""
 THE_STREAM_IS_OFF = """
 import agent.cache.objects.coherence as coherence
 async def skip(self, tier, found): pass

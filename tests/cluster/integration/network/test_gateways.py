@@ -3,13 +3,13 @@
 import base64
 import json
 import random
-import select
 import signal
 import socket
 import struct
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait as readable
 
 import pytest
 
@@ -175,7 +175,7 @@ def test_connections_outlast_the_removal_of_a_relay_and_stop_using_it(gateways):
             ping(relayed)
             narrowed.sendall(b"b")
             ping(relayed)
-            assert not select.select([narrowed], [], [], 0.1)[0]
+            assert not readable([narrowed], 0.1)
         assert narrowed.recv(1) == b"b"
 
 

@@ -45,7 +45,8 @@ class Pair(ExitStack):
             return [(link["up"], link["identity"]) for link in agent.get("/status")["network"]["links"]]
 
         wait_until(lambda: links() == [(True, identity)], f"a link with {identity or 'keys'}")
-        assert exchange(self.tunnel, b"hello") == b"hello"
+        # A tunnel that has lost its path refuses connections until the gateway's next tick.
+        wait_until(lambda: exchange(self.tunnel, b"hello") == b"hello", "the tunnel to carry a connection")
 
 
 @pytest.fixture

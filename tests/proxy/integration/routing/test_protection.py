@@ -2,7 +2,6 @@
 
 import json
 import resource
-import select
 import signal
 import threading
 import time
@@ -10,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from multiprocessing.connection import wait as readable
 from typing import Any
 
 import pytest
@@ -344,7 +344,7 @@ def test_a_deadline_of_the_client_ends_the_wait(held: Held) -> None:
 def test_agent_stall_does_not_turn_a_short_deadline_into_an_endpoint_failure(held):
     with AgentProcess(service(held.upstream)) as agent, RawClient(agent.egress) as client:
         client.send(b"GET / HTTP/1.1\r\nHost: x\r\nX-Request-Timeout-Ms: 400\r\n\r\n")
-        wait_until(lambda: held.upstream.requests or select.select([client.sock], [], [], 0)[0], "the attempt or its timeout")
+        wait_until(lambda: held.upstream.requests or readable([client.sock], 0), "the attempt or its timeout")
         agent.signal(signal.SIGSTOP)
         time.sleep(0.6)  # the injected stall
         agent.signal(signal.SIGCONT)

@@ -1,11 +1,11 @@
 """Requests that refer to state on one endpoint: MCP sessions and stored model responses."""
 
 import json
-import select
 import socket
 import uuid
 from contextlib import ExitStack
 from functools import partial
+from multiprocessing.connection import wait as readable
 
 import httpx
 import pytest
@@ -208,7 +208,7 @@ def test_a_refusal_that_precedes_the_request_body_waits_for_it(rest, status):
 
             def body():
                 yield b'{"json'
-                wait_until(lambda: owner_was_first() or select.select([hasty], [], [], 0)[0], "an endpoint to be chosen")
+                wait_until(lambda: owner_was_first() or readable([hasty], 0), "an endpoint to be chosen")
                 if not owner_was_first():
                     connection, _ = hasty.accept()
                     with connection:
