@@ -43,7 +43,7 @@ COPY --from=wheel /pilotfish-*.whl /wheel/
 RUN pip install --no-cache-dir --constraint constraints.txt /wheel/*.whl \
  && pip uninstall --yes numpy pygments markdown-it-py mdurl setuptools pip \
  && find /opt/pilotfish -name '*.so' -exec strip --strip-unneeded {} + \
- && find /opt/pilotfish \( -name '*.c' -o -name '*.pyx' -o -name '*.pyi' -o -path '*/zstandard/_cffi*' \) -delete \
+ && find /opt/pilotfish \( -name '*.c' -o -name '*.pyx' -o -name '*.pyi' \) -delete \
  && find /opt/pilotfish -path '*/site-packages/redis/*.pyc' -delete
 
 FROM ${BASE} AS runtime

@@ -6,6 +6,7 @@ import socket
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
@@ -13,7 +14,6 @@ from pathlib import Path
 from random import Random
 
 import psutil
-import zstandard
 
 from loadtest.harness.processes import cpu_s
 from pilotfish import Update
@@ -122,7 +122,7 @@ def bandwidth(regions: DocumentRegions, source: Connection, target: Connection) 
             conversation = f"{length}-{number // length}"
             source.call(post("personas/mira/messages", {"conversation": conversation, "author": "ann", "content": sentence()}))
             state = json.loads(source.call(get(f"personas/mira/messages?conversation={conversation}")))["messages"]
-            full += len(zstandard.compress(json.dumps(state).encode(), 1))
+            full += len(zstd.compress(json.dumps(state).encode(), 1))
         target.sync()
         deltas = traffic(direction="sent") + traffic(direction="received") - before
         yield f"{length}-message history: {deltas / 300:.0f} B per message against {full / 300:.0f} B, {1 - deltas / full:.0%} less"

@@ -1,9 +1,9 @@
-"""Compresses values for the tiers with zstd, which is imported on first use."""
+"""Compresses values for the tiers with zstd."""
 
-from typing import TYPE_CHECKING, Final
+from compression.zstd import ZstdCompressor
+from typing import Final
 
-if TYPE_CHECKING:
-    from zstandard import ZstdCompressor, ZstdDecompressor
+from agent.core import zstd
 
 LEVEL: Final = 3
 """zstd's default: at least 300 MB/s. Levels that are twice as slow barely improve the ratio on text."""
@@ -13,28 +13,12 @@ class Zstd:
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
         """Maximum decompressed size. Frames that declare more are rejected."""
-        self._compressor: ZstdCompressor | None = None
-        self._decompressor: ZstdDecompressor | None = None
+        self._compressor = ZstdCompressor(LEVEL)
 
     def compress(self, data: bytes) -> bytes:
-        if self._compressor is None:
-            import zstandard
-
-            self._compressor = zstandard.ZstdCompressor(level=LEVEL)
-        compressed: bytes = self._compressor.compress(data)
-        return compressed
+        """Return one frame, which declares its size."""
+        return self._compressor.compress(data, ZstdCompressor.FLUSH_FRAME)
 
     def decompress(self, data: bytes) -> bytes:
         """Raises ValueError if the data is not valid zstd or exceeds the size limit."""
-        import zstandard
-
-        if self._decompressor is None:
-            self._decompressor = zstandard.ZstdDecompressor()
-        try:
-            size = zstandard.frame_content_size(data)
-            if not 0 <= size <= self._max:
-                raise ValueError(f"the value declares a size of {size} bytes")
-            found: bytes = self._decompressor.decompress(data)
-        except zstandard.ZstdError as error:
-            raise ValueError(str(error)) from None
-        return found
+        return zstd.decompress(data, self._max)

@@ -1,14 +1,15 @@
 """Carries replication, forwarded requests and presence over the encrypted peer transport."""
 
 from collections.abc import Callable, Mapping
+from compression.zstd import ZstdCompressor
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
-import zstandard
 from msgspec import Struct
 
 from agent.cluster.gossip.facts import RegionEndpoint
+from agent.core import zstd
 from agent.core.host_port import Place
 from agent.documents.config import DocumentsConfig
 from agent.documents.replication.core.messages import PartitionMessages, Report
@@ -116,8 +117,7 @@ class Network:
         self._chosen: dict[str, Place] = {}
         self._required: dict[str, Mapping[str, Place]] = {}
         self._reporters: set[str] = set()
-        self._compress = zstandard.ZstdCompressor(level=1).compress
-        self._decompress = zstandard.ZstdDecompressor().decompress
+        self._compressor = ZstdCompressor(level=1)
 
     def guard_for(self, peer: str) -> MemberGuard | None:
         """None if the peer is trusted."""
@@ -166,7 +166,8 @@ class Network:
 
     def send(self, peer: str, message: bytes) -> None:
         if not is_member(peer):
-            self.transport.send(peer, Frame(PROTOCOL, REPLICA, 0, 0, self._compress(message)))
+            payload = self._compressor.compress(message, ZstdCompressor.FLUSH_FRAME)
+            self.transport.send(peer, Frame(PROTOCOL, REPLICA, 0, 0, payload))
 
     def forward(self, peer: str, payload: bytes) -> bool:
         """False if there is no connection."""
@@ -192,7 +193,7 @@ class Network:
         try:
             for frame in frames:
                 self._on_frame(peer, frame)
-        except (ValueError, msgspec.MsgspecError, zstandard.ZstdError) as error:
+        except (ValueError, msgspec.MsgspecError) as error:
             raise PeerError("malformed", f"document replication: {error}") from None
 
     def _on_broadcast(self, peer: str, broadcast: Broadcast) -> None:
@@ -215,9 +216,7 @@ class Network:
         elif guard := self.guard_for(peer):
             guard.record_refusal(peer, "replicate")
         elif frame.group == PROTOCOL:
-            if not 0 <= zstandard.frame_content_size(frame.payload) <= RECORD_BYTES_MAX:
-                raise ValueError("the message is too large")
-            message = _decode_message(self._decompress(frame.payload))
+            message = _decode_message(zstd.decompress(frame.payload, RECORD_BYTES_MAX))
             if isinstance(message, Report):
                 self._reporters.add(peer)
             self.on_message(peer, message)

@@ -37,7 +37,7 @@ def test_the_slim_image_stays_small():
 def test_the_slim_image_lacks_only_extras_and_numpy():
     missing = set(run(f"{DOCKER_RUN} --entrypoint python {SLIM} -", IMPORT_EVERYTHING).split())
     assert missing - EXTRAS == {"numpy"}
-    run(f"{DOCKER_RUN} --entrypoint python {SLIM} -c 'import pycrdt, zstandard, ngh2, hiredis, zeroconf, rich.live, rich.table'")
+    run(f"{DOCKER_RUN} --entrypoint python {SLIM} -c 'import pycrdt, compression.zstd, ngh2, hiredis, zeroconf, rich.live, rich.table'")
 
 
 def test_the_slim_image_refuses_to_store_documents():

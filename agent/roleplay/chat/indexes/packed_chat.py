@@ -2,10 +2,10 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from compression import zstd
 from operator import attrgetter
 from typing import Final
 
-import zstandard
 from msgspec import Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
@@ -54,13 +54,12 @@ class _Block(Struct, frozen=True, gc=False):
     def of(cls, messages: list[Entry], level: int) -> _Block:
         entry_ids = [entry.id for entry in messages]
         by_id = dict(zip(map(encode, entry_ids), messages, strict=True))
-        compressed = zstandard.compress(encode(by_id), level)
-        data = bytes(memoryview(compressed))  # the original takes as much memory as its input
+        data = zstd.compress(encode(by_id), level)
         return cls(messages[0].stamp, min(entry_ids), max(entry_ids), data)
 
     def encoded(self) -> dict[bytes, Raw]:
         """Return the entries by their IDs, both still encoded, since most readers need only a few."""
-        return _split_block(zstandard.decompress(self.data))
+        return _split_block(zstd.decompress(self.data))
 
     def unpack(self) -> list[Entry]:
         return list(map(_decode_entry, self.encoded().values()))

@@ -217,7 +217,7 @@ def test_agent_serves_while_redis_hangs_and_flushes_later(server: RedisServer, a
 
 
 def test_unconfigured_redis_is_not_imported() -> None:
-    script = "import sys, agent.features.objects.feature\nprint({'redis', 'hiredis', 'zstandard'} & set(sys.modules))"
+    script = "import sys, agent.features.objects.feature\nprint({'redis', 'hiredis'} & set(sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.strip() == "set()"
     with ObjectAgent(settings(None, "alone")) as agent:
         assert agent.put("through/k", b"v")["stored"] == ["l1"]

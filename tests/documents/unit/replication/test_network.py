@@ -1,9 +1,9 @@
 """Which agents connect to each other, and which frames they accept."""
 
+from compression import zstd
 from unittest.mock import Mock
 
 import pytest
-import zstandard
 from msgspec.msgpack import encode
 
 from agent.cluster.gossip.facts import RegionEndpoint
@@ -73,7 +73,7 @@ def leaders(names, format=FORMAT):
 
 
 def frame_of(message, group="documents.2"):
-    return Frame(group, REPLICA, 0, 0, zstandard.compress(encode(message)))
+    return Frame(group, REPLICA, 0, 0, zstd.compress(encode(message)))
 
 
 # -- gossip
@@ -191,7 +191,8 @@ def test_message_travels_compressed():
     network.send("us/1", encode(REPORT))
     ((peer, frame),) = network.transport.sent
     assert (peer, frame) == ("us/1", Frame("documents.2", REPLICA, 0, 0, frame.payload))
-    assert zstandard.decompress(frame.payload) == encode(REPORT)
+    assert zstd.decompress(frame.payload) == encode(REPORT)
+    assert zstd.get_frame_info(frame.payload).decompressed_size == len(encode(REPORT))
     network.transport.receive("us/1", [frame])
     network.on_message.assert_called_once_with("us/1", REPORT)
 
@@ -253,7 +254,7 @@ def test_malformed_frame_closes_the_connection(frame):
 def test_message_must_declare_a_size_within_the_limit(monkeypatch):
     network = network_of()
     data = encode(REPORT)
-    undeclared = Frame("documents.2", REPLICA, 0, 0, zstandard.ZstdCompressor(write_content_size=False).compress(data))
+    undeclared = Frame("documents.2", REPLICA, 0, 0, zstd.compress(data, options={zstd.CompressionParameter.content_size_flag: 0}))
     with pytest.raises(PeerError, match="too large"):
         network.transport.receive("us/1", [undeclared])
     monkeypatch.setattr(network_module, "RECORD_BYTES_MAX", len(data))

@@ -207,7 +207,7 @@ def test_a_chat_takes_no_more_memory_than_it_reports():
         snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
-    held = snapshot.filter_traces([tracemalloc.Filter(True, name) for name in ("*packed_chat.py", "*zstandard*")])
+    held = snapshot.filter_traces([tracemalloc.Filter(True, name) for name in ("*packed_chat.py", "*/compression/zstd/*")])
     assert 0 < sum(trace.size for trace in held.traces) <= chat.size
 
 
