@@ -167,8 +167,8 @@ def _move(cluster: Cluster, args: Namespace) -> None:
             moves = read_status(cluster).proposed
     print("plan:" if moves else "nothing to move")
     for move in moves:
-        partitions = layout.partitions(cluster.map, move.buckets)
-        size = cluster[move.source].value("SELECT sum(pg_total_relation_size(name)) FROM unnest(%s::regclass[]) name", partitions)
+        partitions = list(map(str, layout.partitions(cluster.map, move.buckets)))
+        size = cluster[move.source].value(t"SELECT sum(pg_total_relation_size(name)) FROM unnest({partitions}::regclass[]) name")
         print(f"  {_describe(move)} ({decimal(int(size or 0))})", flush=True)
     is_dry_run = not args.apply if args.action == "rebalance" else args.dry_run
     if is_dry_run:

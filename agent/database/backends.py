@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from string.templatelib import Template
 from time import monotonic
 from typing import Final, NamedTuple
 
@@ -18,7 +19,7 @@ from agent.database.postgres.connection import ServerConnection
 from agent.database.postgres.url import ServerUrl, parse_url
 from agent.database.routing import RoutingTable
 from agent.database.sql.errors import NOT_READY, SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render, verbatim
 from agent.database.sql.shard_map import decode_map
 
 _AVOID_FAILED_S: Final = 30.0
@@ -181,11 +182,11 @@ class Backends:
     async def _enter(self, server: ServerConnection, urgent: bool) -> None:
         known = self.table.map
         min_version = known.shards[server.shard].min_version if server.shard in known.shards else 0
-        call = f"pilotfish.enter({literal(known.id)}, {literal(server.shard)}, {known.version}, {min_version}, {urgent})"
+        call = t"pilotfish.enter({known.id}, {server.shard}, {known.version}, {min_version}, {urgent})"
         if server.fenced:  # the lock counts how often it was taken
-            call += f", {UNLOCK_FENCE.decode()}"
+            call += t", {verbatim(UNLOCK_FENCE.decode()):q}"
         try:
-            self.adopt(await server.query(f"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {call}; COMMIT".encode()))
+            self.adopt(await server.query(render(t"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT {call:q}; COMMIT").encode()))
         except SqlError as error:
             if error.sqlstate == "3F000":
                 raise SqlError(NOT_READY, f'shard "{server.shard}" is not initialized', "Run `pilotfish database init`.") from None
@@ -212,13 +213,14 @@ class Backends:
                     return lease
         return None
 
-    async def _take_if_current(self, pool: Pool, settings: bytes, freshness: str) -> Lease | None:
+    async def _take_if_current(self, pool: Pool, settings: bytes, freshness: Template) -> Lease | None:
         lease = Lease(pool, await pool.take(settings, urgent=False))
         known = self.table.map
-        has_map = f"pilotfish.replica_is_current({literal(known.id)}, {literal(pool.shard)}, {known.version}, '0/0')"
+        has_map = t"pilotfish.replica_is_current({known.id}, {pool.shard}, {known.version}, '0/0')"
         try:
             await _apply_settings(lease.server, settings)
-            if await lease.server.execute(f"SELECT {has_map} AND ({freshness})".encode()) == b"t" and known is self.table.map:
+            query = render(t"SELECT {has_map:q} AND ({freshness:q})")
+            if await lease.server.execute(query.encode()) == b"t" and known is self.table.map:
                 return lease
             await lease.server.exchange(wire.SYNC)
         except BaseException:
@@ -227,7 +229,7 @@ class Backends:
         lease.release()
         return None
 
-    async def _freshness_test(self, account: Account, shard: str, settings: bytes, max_lag_s: float, outage_lag_s: float) -> str:
+    async def _freshness_test(self, account: Account, shard: str, settings: bytes, max_lag_s: float, outage_lag_s: float) -> Template:
         """An SQL condition that holds on a replica that is current enough."""
         if position := self._sampled_position(shard, max_lag_s):
             return _has_replayed(position)
@@ -238,9 +240,9 @@ class Backends:
                 if not error.sqlstate.startswith("08"):
                     raise
         limit_s = max(max_lag_s, outage_lag_s)
-        has_recent_commit = f"pg_catalog.pg_last_xact_replay_timestamp() >= pg_catalog.clock_timestamp() - interval '{limit_s:f} s'"
+        has_recent_commit = t"pg_catalog.pg_last_xact_replay_timestamp() >= pg_catalog.clock_timestamp() - {limit_s} * interval '1 s'"
         position = self._sampled_position(shard, limit_s)
-        return f"{_has_replayed(position)} OR {has_recent_commit}" if position else has_recent_commit
+        return t"{_has_replayed(position):q} OR {has_recent_commit:q}" if position else has_recent_commit
 
     def _sampled_position(self, shard: str, max_age_s: float) -> str:
         """The primary's latest known WAL position, unless that was read longer ago."""
@@ -274,8 +276,8 @@ class Backends:
             self.in_use.clear()
 
 
-def _has_replayed(position: str) -> str:
-    return f"pg_catalog.pg_last_wal_replay_lsn() >= {literal(position)}"
+def _has_replayed(position: str) -> Template:
+    return t"pg_catalog.pg_last_wal_replay_lsn() >= {position}"
 
 
 async def _apply_settings(server: ServerConnection, settings: bytes, dedicated: bool = False) -> None:

@@ -14,7 +14,7 @@ from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql import two_phase
 from agent.database.sql.errors import CONNECTION_FAILURE, SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 from agent.database.sql.shard_map import ShardMap
 
 ROLE_SETTINGS: Final = ("session_authorization", "role")
@@ -114,8 +114,8 @@ class Commit:
         self._decision = two_phase.new_decision(self._map, lock_holders)
         writers = [server.shard for server in (decider, *others)]
         receipt = two_phase.receipt_call(self._decision, writers, time.time())
-        decide_sql = f"SELECT pilotfish.decide({literal(self._decision)}), {receipt}"
-        self._receipt_sql = f"SELECT {receipt};"
+        decide_sql = render(t"SELECT pilotfish.decide({self._decision}), {receipt:q}")
+        self._receipt_sql = render(t"SELECT {receipt:q};")
 
         commit_sent = False
         try:
@@ -139,9 +139,9 @@ class Commit:
         if self._resets_role:  # only the role that prepared a transaction can finish it
             sql += "SET CONSTRAINTS ALL IMMEDIATE;" + (_RESET_ROLE_LOCALLY if reads_role else _RESET_ROLE)
             server.settings = None
-        name = literal(two_phase.prepared_name(self._map.id, decider, self._decision, server.shard))
-        notifications = await server.query(f"{sql} PREPARE TRANSACTION {name}".encode())
-        self._prepared.append((server, name.encode()))
+        name = two_phase.prepared_name(self._map.id, decider, self._decision, server.shard)
+        notifications = await server.query((sql + render(t" PREPARE TRANSACTION {name}")).encode())
+        self._prepared.append((server, render(t"{name}").encode()))
         if notifications:
             self._notifications.append(notifications)
         if self._resets_role and reads_role:

@@ -21,6 +21,7 @@ from agent.core.backoff import Backoff
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql import two_phase
 from agent.database.sql.errors import SqlError
+from agent.database.sql.quoting import render
 from agent.database.sql.shard_map import ShardMap
 
 _STALLED_S: Final = 0.1
@@ -55,7 +56,7 @@ class CommitOrder:
             self._current = servers[0]
 
     async def _wait(self, server: ServerConnection, locked_shards: list[str], shard_map: ShardMap) -> None:
-        query = two_phase.prepared_sql(shard_map.id).encode()
+        query = render(two_phase.prepared_sql(shard_map.id)).encode()
         prepared = two_phase.decode_names(await server.execute(query))
         pending = {name for name in prepared if two_phase.may_have_used(name, locked_shards, shard_map)}
         started_at = monotonic()

@@ -11,17 +11,14 @@ from typing import Final
 import msgspec
 
 from agent.database.postgres.connection import ServerConnection
-from agent.database.sql.ddl import text_array
 from agent.database.sql.effects import ANY_NAME, possible_names
 from agent.database.sql.plan import Arguments, StatementPlan
+from agent.database.sql.quoting import render, text_array
 from agent.database.transaction import Transaction
 
 _ARGUMENT_BYTES_MAX: Final = 4096
 """How much of each argument is searched for names."""
 _CUSTOM_NAME: Final = re.compile(r"\w+(\.\w+)+")
-_VALUES: Final = """SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), value) FROM (
-    SELECT name FROM pg_catalog.pg_settings WHERE source = 'session'
-    UNION SELECT pg_catalog.unnest({names})) names, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL"""
 _ORDER: Final = {"session_authorization": -1, "role": 1}
 """A new session user resets the role, and a new role may lack the right to change the other settings."""
 
@@ -57,5 +54,9 @@ async def read_values(transaction: Transaction, plan: StatementPlan, arguments: 
     names = possible_names(text, planned) | transaction.plans.table.map.schema.read_settings | transaction.setting_names()
     names.update(name.removeprefix(ANY_NAME) for name in planned)
     custom = sorted(filter(_CUSTOM_NAME.fullmatch, names))
-    document = await server.execute(_VALUES.format(names=text_array([*_ORDER, *custom])).encode())
+    wanted = text_array([*_ORDER, *custom])
+    query = t"""SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), value) FROM (
+        SELECT name FROM pg_catalog.pg_settings WHERE source = 'session'
+        UNION SELECT pg_catalog.unnest({wanted:q})) names, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL"""
+    document = await server.execute(render(query).encode())
     return msgspec.json.decode(document or b"{}", type=dict[str, str])

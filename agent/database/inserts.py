@@ -10,7 +10,7 @@ from agent.database.plan_cache import parsing
 from agent.database.postgres import wire
 from agent.database.requests import Request, text_array
 from agent.database.sql.plan import StatementPlan
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 from agent.database.sql.split_insert import SplitInsert, source_query, split_insert
 from agent.database.transaction import Transaction
 
@@ -111,5 +111,5 @@ class Insert:
         return returned
 
     async def _align_sequences(self, split: SplitInsert, shard: str) -> None:
-        sql = f"SELECT pilotfish.align_sequences({literal(split.table)}, {literal(self._floors.decode())})"
+        sql = render(t"SELECT pilotfish.align_sequences({split.table}, {self._floors.decode()})")
         self._floors = await (await self._transaction.join(shard)).execute(sql.encode()) or b"{}"

@@ -16,13 +16,13 @@ from agent.database.admin.cluster import Cluster, with_short_locks
 from agent.database.admin.installation import ENABLE_GUARDS, install_functions
 from agent.database.admin.migrations import record
 from agent.database.sql.ddl import adapt, register_sql
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import SETTLE, SchemaChange, read_schema
 from agent.database.sql.shard_map import REVISION, Schema, ShardMap
 
 _FOREIGN_SCHEMA: Final = "pilotfish_query"
-_FOREIGN_SERVERS: Final = r"SELECT srvname FROM pg_foreign_server WHERE srvname LIKE 'pilotfish\_%'"
-_NOTIFYING_FUNCTIONS: Final = """SELECT pg_get_functiondef(oid) FROM pg_proc p WHERE prosrc ~* 'notify' AND prokind = 'f'
+_FOREIGN_SERVERS: Final = rt"SELECT srvname FROM pg_foreign_server WHERE srvname LIKE 'pilotfish\_%'"
+_NOTIFYING_FUNCTIONS: Final = t"""SELECT pg_get_functiondef(oid) FROM pg_proc p WHERE prosrc ~* 'notify' AND prokind = 'f'
     AND pilotfish.is_user_schema(pronamespace) AND NOT EXISTS (SELECT FROM pg_depend WHERE (objid, deptype) = (p.oid, 'e'))"""
 
 
@@ -54,17 +54,17 @@ def migrate_schema(cluster: Cluster) -> None:
 def _drop_foreign_tables(cluster: Cluster) -> None:
     """Routers of 0.2 read across shards through them. The user mappings go too, and with them the superuser's password."""
     for server in cluster.servers():
-        if not server.value("SELECT to_regnamespace(%s)", _FOREIGN_SCHEMA):
+        if not server.value(t"SELECT to_regnamespace({_FOREIGN_SCHEMA})"):
             continue
         # One transaction for all could run out of lock slots.
-        for name in server.column(f"SELECT tablename FROM pg_tables WHERE schemaname = {literal(_FOREIGN_SCHEMA)}"):
-            with_short_locks([server], partial(server.run, f"DROP TABLE {identifier(_FOREIGN_SCHEMA, name)}"))
+        for name in server.column(t"SELECT tablename FROM pg_tables WHERE schemaname = {_FOREIGN_SCHEMA}"):
+            with_short_locks([server], partial(server.run, t"DROP TABLE {_FOREIGN_SCHEMA:i}.{name:i}"))
         for name in server.column(_FOREIGN_SERVERS):
-            with_short_locks([server], partial(server.run, f"DROP SERVER {identifier(name)} CASCADE"))
-        if server.run("SELECT 1 FROM pg_extension WHERE extname = 'postgres_fdw' AND extnamespace = 'pilotfish'::regnamespace"):
+            with_short_locks([server], partial(server.run, t"DROP SERVER {name:i} CASCADE"))
+        if server.run(t"SELECT 1 FROM pg_extension WHERE extname = 'postgres_fdw' AND extnamespace = 'pilotfish'::regnamespace"):
             with suppress(psycopg.errors.DependentObjectsStillExist):
-                server.run("DROP EXTENSION postgres_fdw")
-        server.run(f"DROP SCHEMA {_FOREIGN_SCHEMA} CASCADE")
+                server.run(t"DROP EXTENSION postgres_fdw")
+        server.run(t"DROP SCHEMA {_FOREIGN_SCHEMA:i} CASCADE")
 
 
 def _describe_schema(cluster: Cluster) -> None:
@@ -102,7 +102,7 @@ def _register_tables(cluster: Cluster, change: SchemaChange) -> None:
         register = register_sql(name, cluster.map.schema.tables[name].key)
         change.log(register)
         for server in cluster.servers():  # one transaction for all tables could run out of lock slots
-            with_short_locks([server], partial(server.run, f"{register}; SELECT pilotfish.settle({literal(name)})"))
+            with_short_locks([server], partial(server.text, t"{register:q}; SELECT pilotfish.settle({name})"))
 
 
 def _queue_notifications(cluster: Cluster, change: SchemaChange) -> None:
@@ -111,6 +111,6 @@ def _queue_notifications(cluster: Cluster, change: SchemaChange) -> None:
     for definition in home.column(_NOTIFYING_FUNCTIONS):
         function = adapt(definition.encode(), cluster.map.schema)
         if function.other_sql != function.home_sql:
-            change.log(function.other_sql)
+            change.log(verbatim(function.other_sql))
             for server in others:
-                server.run(function.other_sql)
+                server.run(verbatim(function.other_sql))

@@ -14,7 +14,7 @@ from agent.database.backends import Account, Backends
 from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql.errors import SqlError
-from agent.database.sql.quoting import identifier
+from agent.database.sql.quoting import render
 from agent.runtime.shielding import shielded
 
 
@@ -86,7 +86,8 @@ class Notifications:
         if shard in self._servers:
             server, channels = self._servers[shard]
             for channel in channels ^ self._subscribers.keys():
-                await server.query(f"{'UNLISTEN' if channel in channels else 'LISTEN'} {identifier(channel)}".encode())
+                action = t"UNLISTEN" if channel in channels else t"LISTEN"
+                await server.query(render(t"{action:q} {channel:i}").encode())
                 channels ^= {channel}
 
     def _deliver(self, body: bytes) -> None:

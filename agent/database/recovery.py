@@ -10,12 +10,14 @@ decides an outcome.
 
 import asyncio
 from contextlib import suppress
+from string.templatelib import Template
 from typing import Final
 
 from agent.database.backends import Account, Backends
 from agent.database.pool import Pool
 from agent.database.sql import two_phase
 from agent.database.sql.errors import NOT_READY, SqlError
+from agent.database.sql.quoting import render
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 1.0
@@ -52,9 +54,9 @@ async def _in_doubt(backends: Backends, account: Account, pool: Pool) -> list[st
     idle_sweeps = server.idle_sweeps
     try:
         if decisions := account.decided.pop(pool.shard, None):
-            await server.query(f"BEGIN READ WRITE; {two_phase.forget_sql(decisions)} IS NULL; COMMIT".encode())
+            await server.query(render(t"BEGIN READ WRITE; {two_phase.forget_sql(decisions):q} IS NULL; COMMIT").encode())
         query = two_phase.prepared_sql(backends.table.map.id, _INTERVAL_S, own_only=True)
-        return two_phase.decode_names(await server.query(query.encode()))
+        return two_phase.decode_names(await server.query(render(query).encode()))
     finally:
         pool.put(server)
         server.idle_sweeps = idle_sweeps
@@ -78,10 +80,10 @@ async def read_outcome(backends: Backends, account: Account, name: str) -> bool 
     return None if outcome is None else outcome == b"t"
 
 
-async def _query_as_login(backends: Backends, account: Account, shard: str, sql: str) -> bytes | None:
+async def _query_as_login(backends: Backends, account: Account, shard: str, sql: Template) -> bytes | None:
     """Run a statement on a new connection, which has the login's own role."""
     server = await backends.pool(account, shard).connect()
     try:
-        return await server.query(sql.encode())
+        return await server.query(render(sql).encode())
     finally:
         server.close()

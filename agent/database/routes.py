@@ -9,12 +9,11 @@ from agent.database.commit import together
 from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql import reference_tables
-from agent.database.sql.ddl import text_array
 from agent.database.sql.effects import ANY_NAME, COMPUTED_NAMES
 from agent.database.sql.errors import NOT_READY, SqlError, unsupported
 from agent.database.sql.plan import ANY_SHARD, MANY_SHARDS, Arguments, StatementPlan
 from agent.database.sql.planner import is_blocked
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render, text_array
 from agent.database.sql.system_columns import check_system_columns
 from agent.database.supplied_ids import START_RECORDING
 from agent.database.transaction import Transaction
@@ -143,7 +142,7 @@ async def before(transaction: Transaction, plan: StatementPlan, server: ServerCo
         transaction.decider = server.shard
     transaction.may_unpin |= plan.may_unpin
     if plan.writes_references:
-        await server.execute(reference_tables.START_CAPTURE.encode())
+        await server.execute(render(reference_tables.START_CAPTURE).encode())
     if plan.runs_generated_sql:
         await server.execute(b"SELECT pilotfish.note_definitions()")
 
@@ -217,9 +216,9 @@ async def _may_decide_row_security(transaction: Transaction, name: str, server: 
 
 async def _setting_values(server: ServerConnection, names: list[str]) -> dict[str, str]:
     """The values of those settings that the server has."""
-    query = f"""SELECT pg_catalog.json_object_agg(name, value)
-        FROM pg_catalog.unnest({text_array(names)}) name, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL"""
-    return msgspec.json.decode(await server.execute(query.encode()) or b"{}", type=dict[str, str])
+    query = t"""SELECT pg_catalog.json_object_agg(name, value)
+        FROM pg_catalog.unnest({text_array(names):q}) name, pg_catalog.current_setting(name, true) value WHERE value IS NOT NULL"""
+    return msgspec.json.decode(await server.execute(render(query).encode()) or b"{}", type=dict[str, str])
 
 
 async def _names_to_follow(transaction: Transaction, plan: StatementPlan, arguments: Arguments, server: ServerConnection) -> list[str]:
@@ -244,13 +243,13 @@ async def _repeat_setval(transaction: Transaction, server: ServerConnection, oth
     if not calls:
         return
     for other in await transaction.join_all(others):
-        await other.execute(f"SELECT pilotfish.run_all(ARRAY[{literal(calls.decode())}])".encode())
+        await other.execute(render(t"SELECT pilotfish.run_all(ARRAY[{calls.decode()}])").encode())
     await server.execute(b"SET LOCAL pilotfish.setval = ''")
 
 
 async def _update_reference_copies(transaction: Transaction, plan: StatementPlan, home: ServerConnection, others: list[str]) -> None:
     """Repeat a statement's changes to reference tables on the other shards."""
-    changes = await home.execute(reference_tables.TAKE_CHANGES.encode())
+    changes = await home.execute(render(reference_tables.TAKE_CHANGES).encode())
     if not changes:
         return
     home.has_written = True

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from string.templatelib import Template
 from time import monotonic
 from typing import Final
 
@@ -15,7 +16,7 @@ from agent.database.sql import concurrent_index, table_locks
 from agent.database.sql.calls import Call, Procedure, run_once
 from agent.database.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
 from agent.database.sql.errors import SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import joined, render, verbatim
 from agent.database.sql.schema_change import SchemaChange
 from agent.database.sql.shard_map import Schema
 from agent.database.sql.syntax import kind_of, parse
@@ -24,7 +25,7 @@ from agent.database.transaction import Transaction
 _OPERATOR_WAIT_S: Final = 5.0
 _RESTORE_IN_TURN: Final = b"SELECT pg_catalog.pg_advisory_xact_lock(1885957222, 6)"
 """The workers of pg_restore --jobs change the schema in turn. Each change reads the whole schema, so concurrent ones deadlock."""
-_SERVER_IDENTITY: Final = "SELECT concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_setting('port'))"
+_SERVER_IDENTITY: Final = t"SELECT concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_setting('port'))"
 
 
 async def change_schema(transaction: Transaction, sql: bytes) -> bytes:
@@ -77,7 +78,7 @@ async def _lock_first(transaction: Transaction, sql: bytes) -> Callable[[Call], 
 async def _truncate(transaction: Transaction, sql: bytes, tags: list[bytes]) -> None:
     transaction.writes_rows_elsewhere = True
     run_on_home = await _lock_first(transaction, sql)
-    statement = with_partitions(sql, transaction.plans.table.map.schema).decode()
+    statement = verbatim(with_partitions(sql, transaction.plans.table.map.schema).decode())
     home, *others = transaction.backends.shard_names()
     await transaction.run(run_on_home(Call(home, statement, is_clients=True)), tags)
     for shard in others:
@@ -104,16 +105,16 @@ async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_hom
         transaction.client.send(wire.notice(severity, text))
 
 
-async def _exists_everywhere(transaction: Transaction, query: str) -> bool:
-    if not query:
+async def _exists_everywhere(transaction: Transaction, query: Template | None) -> bool:
+    if query is None:
         return False
     servers = await transaction.join_all(transaction.backends.shard_names())
-    return all(await together(server.execute(query.encode()) for server in servers))
+    return all(await together(server.execute(render(query).encode()) for server in servers))
 
 
 async def _names_temporary(transaction: Transaction, relations: list[str]) -> bool:
-    names = ", ".join(f"pg_catalog.to_regclass({literal(name)})" for name in relations) or "NULL"
-    sql = f"SELECT 1 FROM pg_catalog.pg_class WHERE relpersistence = 't' AND oid IN ({names})"
+    oids = [t"pg_catalog.to_regclass({name})" for name in relations] or [t"NULL"]
+    sql = render(t"SELECT 1 FROM pg_catalog.pg_class WHERE relpersistence = 't' AND oid IN ({joined(oids):q})")
     return bool(await (await transaction.join(transaction.backends.table.home)).execute(sql.encode()))
 
 
@@ -137,9 +138,9 @@ def _on_each(shards: list[str], sql: bytes, tolerant: bool = False) -> Procedure
     """The client gets the first shard's reply. If `tolerant`, the others may lack the statement's objects."""
     first, *others = shards
     text = sql.decode()
-    yield Call(first, text, is_clients=True)
+    yield Call(first, verbatim(text), is_clients=True)
     for shard in others:
-        yield Call(shard, f"SELECT pilotfish.attempt({literal(text)})" if tolerant else text)
+        yield Call(shard, t"SELECT pilotfish.attempt({text})" if tolerant else verbatim(text))
 
 
 def _once_per_server(shards: list[str], sql: bytes) -> Procedure[None]:
@@ -185,7 +186,7 @@ async def _change_index_concurrently(transaction: Transaction, sql: bytes) -> by
         raise SqlError("25001", "CONCURRENTLY cannot run inside a transaction block")
     home = await transaction.join(backends.table.home)
     shard_map = backends.table.map
-    table = await home.execute(concurrent_index.table_query(sql).encode())
+    table = await home.execute(render(concurrent_index.table_query(sql)).encode())
     await together(server.exchange(wire.SYNC) for server in transaction.servers)  # a concurrent build cannot start in a transaction
     name = (table or b"").decode()
     if name not in shard_map.schema.distributed:

@@ -6,7 +6,7 @@ from typing import Final
 from agent.core.units import quantity
 from agent.database.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
 from agent.database.sql.plan import SET, StatementPlan
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 from agent.database.sql.utility import check_setting
 
 MAX_LAG: Final = "pilotfish.max_lag"
@@ -40,7 +40,11 @@ def assignment(name: str, value: str, local: bool) -> tuple[StatementPlan, bytes
     check_setting(name, value)
     plan = StatementPlan(SET, name, "SET")
     plan.value, plan.local = value, local
-    return plan, f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, {local})".encode()
+    return plan, _set_config(name, value, local)
+
+
+def _set_config(name: str, value: str, local: bool) -> bytes:
+    return render(t"SELECT pg_catalog.set_config({name}, {value}, {local})").encode()
 
 
 class SessionSettings:
@@ -49,9 +53,7 @@ class SessionSettings:
         values = {name.lower(): value for name, value in given.items() if name not in ("user", "database", "options")}
         for name, value in values.items():
             check_setting(name, value)
-        self._startup = {
-            name: f"SELECT pg_catalog.set_config({literal(name)}, {literal(value)}, " for name, value in sorted(values.items())
-        }
+        self._startup = dict(sorted(values.items()))
         self._changed: dict[str, bytes] = {}
         self.application = values.get("application_name", "")
         self._startup_lags = {name: _parse_lag(name, values.get(name, "")) for name in _LAG_SETTINGS}
@@ -76,7 +78,7 @@ class SessionSettings:
 
     def restore(self, name: str, local: bool = False) -> list[bytes]:
         """The statements that bring back the startup value of one setting, or of all."""
-        return [f"{call}{local})".encode() for setting, call in self._startup.items() if name in ("", setting)]
+        return [_set_config(setting, value, local) for setting, value in self._startup.items() if name in ("", setting)]
 
     def check(self, plan: StatementPlan, sql: bytes) -> None:
         if plan.kind == SET:

@@ -8,18 +8,22 @@ replaces the session's value there, hidden by a local one.
 """
 
 from collections import deque
+from string.templatelib import Template
 from typing import Final, NamedTuple
 
 from agent.database.postgres.connection import ServerConnection
-from agent.database.sql.ddl import text_array
+from agent.database.sql.quoting import render, text_array
 
 _CHANGES_MAX: Final = 4096
 _MARKER: Final = "pilotfish: not set on this shard"
-# An extension's setting has a type, which the marker may not fit. Only a custom one is hidden from SHOW ALL.
-_MARK: Final = f"""SELECT pg_catalog.set_config(name, value, true)
-    FROM pg_catalog.unnest({{names}}) name, pg_catalog.current_setting(name, true) value
-    WHERE CASE WHEN value IS NOT NULL AND 'NO_SHOW_ALL' = ANY (pg_catalog.pg_settings_get_flags(name))
-    THEN pg_catalog.set_config(name, '{_MARKER}', false) IS NOT NULL END"""
+
+
+def _mark_sql(names: list[str]) -> Template:
+    # An extension's setting has a type, which the marker may not fit. Only a custom one is hidden from SHOW ALL.
+    return t"""SELECT pg_catalog.set_config(name, value, true)
+        FROM pg_catalog.unnest({text_array(names):q}) name, pg_catalog.current_setting(name, true) value
+        WHERE CASE WHEN value IS NOT NULL AND 'NO_SHOW_ALL' = ANY (pg_catalog.pg_settings_get_flags(name))
+        THEN pg_catalog.set_config(name, {_MARKER}, false) IS NOT NULL END"""
 
 
 class _Change(NamedTuple):
@@ -62,7 +66,7 @@ class SettingChanges:
         for name in names:
             self.add(name, server, None)
         if names:
-            await server.execute(_MARK.format(names=text_array(names)).encode())
+            await server.execute(render(_mark_sql(names)).encode())
 
     def session_value(self, name: str, committed: dict[ServerConnection, str]) -> str | None:
         """`committed` has the setting's value on each of its servers after the commit."""

@@ -26,7 +26,7 @@ from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql import two_phase
 from agent.database.sql.errors import SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 from agent.database.transaction import Transaction
 
 _MARK: Final = b"SELECT pilotfish.commit_mark()"
@@ -89,7 +89,7 @@ async def take_dump_snapshots(transaction: Transaction) -> None:
     for server in servers:
         for name, value in msgspec.json.decode(await server.execute(_FLOORS) or b"{}", type=dict[str, int]).items():
             floors[name] = max(value, floors.get(name, 0))
-    await servers[0].execute(f"SET LOCAL pilotfish.floors = {literal(msgspec.json.encode(floors).decode())}".encode())
+    await servers[0].execute(render(t"SET LOCAL pilotfish.floors = {msgspec.json.encode(floors).decode()}").encode())
     transaction.has_snapshot = True
 
 
@@ -125,7 +125,7 @@ async def _marks_when_quiet(servers: list[ServerConnection]) -> _Marks:
 
 async def _wait_for_recovery(transaction: Transaction, servers: list[ServerConnection], deadline: float) -> None:
     """Wait until no server has a part that its router has abandoned."""
-    query = two_phase.prepared_sql(transaction.backends.table.map.id, _STALLED_S).encode()
+    query = render(two_phase.prepared_sql(transaction.backends.table.map.id, _STALLED_S)).encode()
     while monotonic() < deadline:
         if not any(await together(server.execute(query) for server in servers)):
             return

@@ -14,7 +14,7 @@ from agent.database.backends import Lease
 from agent.database.commit import together
 from agent.database.postgres.connection import ServerConnection
 from agent.database.sql.errors import LOCK_NOT_AVAILABLE, SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 
 START_RECORDING: Final = b"SELECT pg_catalog.set_config('pilotfish.records_ids', 'on', true)"
 _TAKE_BATCH: Final = b"SELECT pilotfish.take_supplied_ids()"
@@ -42,7 +42,7 @@ class IdCheck:
 
     async def _check(self, shard: str, batch: bytes, origin: str, reads_committed: bool) -> None:
         waits = shard != origin  # there, the trigger's own insert has waited
-        sql = f"SELECT pilotfish.check_supplied_ids({literal(batch.decode())}, {waits})"
+        sql = render(t"SELECT pilotfish.check_supplied_ids({batch.decode()}, {waits})")
         server = self._writers.get(shard)
         if server is None or not reads_committed:
             await self._check_outside(shard, sql)

@@ -28,10 +28,9 @@ from agent.database.setting_changes import SettingChanges
 from agent.database.sql import plan as kinds
 from agent.database.sql.calls import Driver, Procedure
 from agent.database.sql.column_origins import ORIGINS_QUERY
-from agent.database.sql.ddl import text_array
 from agent.database.sql.errors import CANCELED, LIMIT_EXCEEDED, LOCK_NOT_AVAILABLE, TOO_MANY_CONNECTIONS, SqlError, unsupported
 from agent.database.sql.plan import StatementPlan
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render, text_array
 from agent.database.sql.schema_change import Step
 from agent.database.sql.two_phase import needs_prepared_transactions
 from agent.database.supplied_ids import START_RECORDING, IdCheck
@@ -268,7 +267,7 @@ class Transaction:
             server = await self.join(call.shard)
             server.has_written = True
             await self.limit_lock_waits()
-            messages = await server.exchange(wire.execute(call.sql.encode()) + wire.FLUSH, 3)
+            messages = await server.exchange(wire.execute(render(call.sql).encode()) + wire.FLUSH, 3)
             driver.value = last_value(messages)
             if not call.is_clients:
                 continue
@@ -385,7 +384,7 @@ class Transaction:
     async def follow_settings(self, server: ServerConnection, names: list[str], local: bool) -> None:
         """Carry the settings that a function may have changed to the other shards, and later to the session."""
         for name in names:
-            value = await server.execute(f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode())
+            value = await server.execute(render(t"SELECT pg_catalog.current_setting({name}, true)").encode())
             if not local:
                 self.setting_changes.add(name, server, None if value is None else value.decode())
             if value is not None and not name.startswith("transaction"):
@@ -489,16 +488,18 @@ class Transaction:
         return b"role" in changes or b"authorization" in changes
 
     async def _record_schema(self, steps: tuple[Step, ...]) -> None:
-        log, version = literal(msgspec.json.encode(steps).decode()), b"NULL"
+        log = msgspec.json.encode(steps).decode()
+        version = t"NULL"
         tables = self.pending.isolated_tables
-        only_tables = f", {text_array(sorted(tables))}" if tables else ""
+        only_tables = t", {text_array(sorted(tables)):q}" if tables else t""
         servers = await self.join_all(self.backends.shard_names())
         for server in servers:
             server.has_written = True
             if server is not servers[0] and not tables:
                 origins = await servers[0].execute(ORIGINS_QUERY) or b""
-                await server.execute(f"SELECT pg_catalog.set_config('pilotfish.origins', {literal(origins.decode())}, true)".encode())
-            version = await server.execute(f"SELECT pilotfish.record_schema({log}, {version.decode()}{only_tables})".encode()) or b"NULL"
+                await server.execute(render(t"SELECT pg_catalog.set_config('pilotfish.origins', {origins.decode()}, true)").encode())
+            recorded = await server.execute(render(t"SELECT pilotfish.record_schema({log}, {version:q}{only_tables:q})").encode())
+            version = t"{int(recorded)}" if recorded else t"NULL"
 
     async def sync(self) -> None:
         """End a request, which commits an implicit transaction."""
@@ -539,7 +540,7 @@ class Transaction:
         """Pass the transaction's settings on to the session. `roles` are those that the commit has reset."""
         changes = [(plan, sql) for plan, sql, *_ in self._log if plan.kind in (kinds.SET, kinds.RESET) and not plan.local]
         for name, servers in self.setting_changes.servers.items():
-            query = f"SELECT pg_catalog.current_setting({literal(name)}, true)".encode()
+            query = render(t"SELECT pg_catalog.current_setting({name}, true)").encode()
             committed = {}
             for server in servers:
                 found = roles.get((server, name)) or await server.query(query)

@@ -17,7 +17,7 @@ from agent.database.postgres.connect import connect
 from agent.database.postgres.connection import ServerConnection
 from agent.database.postgres.url import ServerUrl
 from agent.database.sql.errors import SqlError
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import render
 from agent.runtime.log import Logger
 
 _INTERVAL_S: Final = 2.0
@@ -70,14 +70,15 @@ async def _follow(server: ServerConnection, backends: Backends, router_id: str) 
     while True:
         changed.clear()
         async with asyncio.timeout(_TIMEOUT_S):
-            newer = f"version > {table.map.version} AND {literal(table.map.id)} IN ('', id)"
-            backends.adopt(await server.query(f"LISTEN pilotfish_map; SELECT document FROM pilotfish.map WHERE {newer}".encode()))
+            newer = t"version > {table.map.version} AND {table.map.id} IN ('', id)"
+            query = render(t"LISTEN pilotfish_map; SELECT document FROM pilotfish.map WHERE {newer:q}")
+            backends.adopt(await server.query(query.encode()))
             if monotonic() >= reported_at + _INTERVAL_S / 2:
                 reported_at = monotonic()
                 report = LoadReport(table.stats.bucket_rates(len(table.owners)), table.stats.key_rates())
                 if any(report.buckets):
                     document = msgspec.json.encode(report).decode()
-                    await server.query(f"SELECT pilotfish.report_load({literal(router_id)}, {literal(document)})".encode())
+                    await server.query(render(t"SELECT pilotfish.report_load({router_id}, {document})").encode())
         if not backends.in_use.is_set():
             return  # the next server connection brings the current map
         with suppress(TimeoutError):

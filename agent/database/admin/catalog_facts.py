@@ -6,8 +6,9 @@ from typing import Final, NamedTuple
 import psycopg
 
 from agent.database.admin.cluster import AdminError, Server
+from agent.database.sql.quoting import verbatim
 
-_FACTS: Final = "SELECT * FROM pilotfish.object_facts() UNION SELECT * FROM pilotfish.role_facts()"
+_FACTS: Final = t"SELECT * FROM pilotfish.object_facts() UNION SELECT * FROM pilotfish.role_facts()"
 
 
 class _Fact(NamedTuple):
@@ -24,7 +25,7 @@ def align(home: Server, server: Server) -> None:
     statements = [fact.undo for fact in extra] + [fact.establish for fact in missing]
     for statement in filter(None, statements):
         with suppress(psycopg.errors.InsufficientPrivilege), server.connection.transaction():
-            server.run(statement)
+            server.run(verbatim(statement))
     missing, extra = _differences(home, server)
     lines = [f"only on shard {home.name}: {fact.subject} {fact.text}" for fact in missing]
     lines += [f"only on shard {server.name}: {fact.subject} {fact.text}" for fact in extra | conflicts]

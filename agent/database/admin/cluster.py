@@ -4,18 +4,20 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
+from string.templatelib import Template
 from typing import Any, Final, Self
 
 import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
+from psycopg.sql import Identifier
 
 from agent.database.addresses import shard_url
 from agent.database.config import DatabaseConfig
 from agent.database.postgres.url import ServerUrl
 from agent.database.sql.calls import Driver, Procedure
 from agent.database.sql.errors import SqlError
-from agent.database.sql.quoting import identifier
+from agent.database.sql.quoting import identifiers
 from agent.database.sql.shard_map import ShardMap, Table, decode_map
 from agent.runtime.libpq import through_mesh
 
@@ -23,9 +25,6 @@ LOCK_CLASS: Final = 1885957222
 OPERATOR_LOCK: Final = 1
 TURNSTILE_LOCK: Final = 2
 FENCE_LOCK: Final = 3
-LOCK_HOLDERS: Final = f"""pg_locks JOIN pg_stat_activity USING (pid)
-    WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid = %s AND objsubid = 2 AND granted
-    AND datname = current_database() AND pid <> pg_backend_pid()"""
 # Fixed output formats make COPY and checksums comparable between servers.
 _OPTIONS: Final = (
     "-c search_path=public -c TimeZone=UTC -c DateStyle=ISO -c IntervalStyle=postgres -c extra_float_digits=3 -c bytea_output=hex "
@@ -50,8 +49,34 @@ def conninfo(url: ServerUrl) -> str:
     return make_conninfo("", user=url.user or None, password=url.password or None, **url.libpq_options())
 
 
+def lock_holders(lock: int) -> Template:
+    """A FROM clause and its condition: the other connections that hold one of the advisory locks."""
+    return t"""pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid = {lock} AND objsubid = 2 AND granted
+        AND datname = current_database() AND pid <> pg_backend_pid()"""
+
+
+class Relation(Identifier):
+    """A table's qualified name. A template takes it as `{relation:i}`, and `str` gives it as a value of type regclass."""
+
+    def __init__(self, name: str, schema: str = "public") -> None:
+        super().__init__(schema, name)
+
+    def __str__(self) -> str:
+        return self.as_string()
+
+    def __hash__(self) -> int:
+        return hash(str(self))
+
+
+def _require_template(sql: Template) -> Template:
+    if not isinstance(sql, Template):  # psycopg would run a string too
+        raise TypeError(f"SQL must be a t-string, not {type(sql).__name__}")
+    return sql
+
+
 class Server:
-    """An autocommit connection."""
+    """An autocommit connection. It runs only t-strings, in the formats that `sql.quoting` describes."""
 
     def __init__(self, name: str, url: ServerUrl) -> None:
         self.name = name
@@ -63,26 +88,26 @@ class Server:
         except psycopg.OperationalError as error:
             raise AdminError(f"cannot connect to {name}: {error}") from None
 
-    def run(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
-        cursor = self.connection.execute(sql.encode(), parameters or None)
+    def run(self, sql: Template) -> list[tuple[Any, ...]]:
+        cursor = self.connection.execute(_require_template(sql))
         return cursor.fetchall() if cursor.description else []
 
-    def column(self, sql: str, *parameters: object) -> list[Any]:
-        return [row[0] for row in self.run(sql, *parameters)]
+    def column(self, sql: Template) -> list[Any]:
+        return [row[0] for row in self.run(sql)]
 
-    def value(self, sql: str, *parameters: object) -> Any:
-        return next(iter(self.column(sql, *parameters)), None)
+    def value(self, sql: Template) -> Any:
+        return next(iter(self.column(sql)), None)
 
-    def text(self, sql: str) -> bytes | None:
-        """The first value, unconverted."""
-        result = self.connection.execute(sql.encode()).pgresult
+    def text(self, sql: Template) -> bytes | None:
+        """The first value, unconverted. As in the router, the statement's values become literals, and not parameters."""
+        result = psycopg.ClientCursor(self.connection).execute(_require_template(sql)).pgresult
         return result.get_value(0, 0) if result is not None and result.ntuples and result.nfields else None
 
     def may_set(self, name: str, value: str) -> bool:
         """Try a privileged setting. Managed services allow some in ways that has_parameter_privilege does not know."""
         try:
             with self.connection.transaction(force_rollback=True):
-                self.run(f"SET LOCAL {name} = {value}")
+                self.run(t"SET LOCAL {name:i} = {value:l}")
         except psycopg.errors.InsufficientPrivilege:
             return False
         return True
@@ -95,36 +120,37 @@ class Server:
         self.connection.close()
 
     def stored_map(self) -> ShardMap | None:
-        if not self.value("SELECT to_regclass('pilotfish.map')"):
+        if not self.value(t"SELECT to_regclass('pilotfish.map')"):
             return None
-        [(name, document)] = self.run("SELECT shard, document FROM pilotfish.map")
+        [(name, document)] = self.run(t"SELECT shard, document FROM pilotfish.map")
         if name != self.name:
             raise AdminError(f"the address of shard {self.name} leads to shard {name}")
         return decode_map(document)
 
     def store_map(self, shard_map: ShardMap, notify: bool = True) -> None:
+        buckets = shard_map.buckets_of(self.name)
+        document = msgspec.json.encode(shard_map).decode()
         self.run(
-            """INSERT INTO pilotfish.map VALUES (%s, %s, %s, %s, %s) ON CONFLICT (shard) DO UPDATE
-            SET version = excluded.version, buckets = excluded.buckets, document = excluded.document
-            RETURNING CASE WHEN %s THEN pg_notify('pilotfish_map', '') END""",
-            *(shard_map.id, self.name, shard_map.version, shard_map.buckets_of(self.name), msgspec.json.encode(shard_map).decode(), notify),
+            t"""INSERT INTO pilotfish.map VALUES ({shard_map.id}, {self.name}, {shard_map.version}, {buckets}, {document})
+            ON CONFLICT (shard) DO UPDATE SET version = excluded.version, buckets = excluded.buckets, document = excluded.document
+            RETURNING CASE WHEN {notify} THEN pg_notify('pilotfish_map', '') END"""
         )
 
-    def checksum(self, relation: str, table: Table) -> tuple[int, int]:
+    def checksum(self, relation: Relation, table: Table) -> tuple[int, int]:
         """The row count and an order-independent sum of row hashes."""
-        row = f'ROW({", ".join(map(identifier, table.columns))})::text COLLATE "C"'
-        [(count, total)] = self.run(f"SELECT count(*), coalesce(sum(hashtextextended({row}, 0)), 0) FROM {relation}")
+        row = t'ROW({identifiers(table.columns):q})::text COLLATE "C"'
+        [(count, total)] = self.run(t"SELECT count(*), coalesce(sum(hashtextextended({row:q}, 0)), 0) FROM {relation:i}")
         return count, int(total)
 
-    def copy_from(self, source: Server, name: str, table: Table, condition: str = "true", schema: str = "public") -> None:
+    def copy_from(self, source: Server, name: str, table: Table, condition: Template = t"true", schema: str = "public") -> None:
         """Append the source's rows of a table. `schema` is that of the source's table."""
-        self.copy_rows(source, f"{identifier(schema, name)} WHERE {condition}", identifier("public", name), table)
+        self.copy_rows(source, t"{schema:i}.{name:i} WHERE {condition:q}", Relation(name), table)
 
-    def copy_rows(self, source: Server, from_clause: str, relation: str, table: Table) -> None:
-        columns = ", ".join(map(identifier, table.stored_columns))
+    def copy_rows(self, source: Server, from_clause: Template, relation: Relation, table: Table) -> None:
+        columns = identifiers(table.stored_columns)
         with (
-            source.connection.cursor().copy(f"COPY (SELECT {columns} FROM {from_clause}) TO STDOUT".encode()) as rows,
-            self.connection.cursor().copy(f"COPY {relation} ({columns}) FROM STDIN".encode()) as sink,
+            source.connection.cursor().copy(t"COPY (SELECT {columns:q} FROM {from_clause:q}) TO STDOUT") as rows,
+            self.connection.cursor().copy(t"COPY {relation:i} ({columns:q}) FROM STDIN") as sink,
         ):
             batch = bytearray()
             for row in rows:
@@ -141,10 +167,10 @@ def transactions(servers: Sequence[Server], lock_timeout_s: float) -> Iterator[N
     with ExitStack() as stack:
         for server in reversed(servers):
             stack.enter_context(server.connection.transaction())
-            server.run(f"SET LOCAL lock_timeout = {int(lock_timeout_s * 1000)}")
+            server.run(t"SET LOCAL lock_timeout = {int(lock_timeout_s * 1000):l}")
             # PostgreSQL interrupts a conflicting autovacuum only after deadlock_timeout. Otherwise a later, longer attempt reaches it.
             if server.may_set_deadlock_timeout:
-                server.run("SET LOCAL deadlock_timeout = 20")
+                server.run(t"SET LOCAL deadlock_timeout = 20")
         yield
 
 
@@ -202,9 +228,9 @@ class Cluster:
             return
         if self._exclusive:
             if self._preempt:
-                server.run(f"SELECT pg_terminate_backend(pid) FROM {LOCK_HOLDERS}", OPERATOR_LOCK)
+                server.run(t"SELECT pg_terminate_backend(pid) FROM {lock_holders(OPERATOR_LOCK):q}")
             try:
-                server.run(f"SET LOCAL lock_timeout = '5s'; SELECT pg_advisory_lock({LOCK_CLASS}, {OPERATOR_LOCK})")
+                server.run(t"SET LOCAL lock_timeout = '5s'; SELECT pg_advisory_lock({LOCK_CLASS:l}, {OPERATOR_LOCK:l})")
             except psycopg.errors.LockNotAvailable:
                 raise Busy("another operation is running; see `pilotfish database status`") from None
         if (stored := server.stored_map()) is not None:

@@ -2,12 +2,11 @@
 
 from collections.abc import Sequence
 
-from agent.database.admin import migrations, prepared
-from agent.database.admin.cluster import AdminError, Cluster
+from agent.database.admin import layout, migrations, prepared
+from agent.database.admin.cluster import AdminError, Cluster, Relation
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.operations import require_settled
-from agent.database.sql.hashing import bucket_sql
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifiers
 from agent.database.sql.schema_change import SETTLE, SchemaChange, shard_tables_sql
 from agent.database.sql.shard_map import DATA_SCHEMA, Table, partition_stem
 
@@ -63,37 +62,35 @@ def _shard(cluster: Cluster, change: SchemaChange, keys: dict[str, str]) -> list
     link: list[str] = []
     entries, notes = [], []
     for name, key in keys.items():
-        home.run(f"LOCK {identifier('public', name)}")
-        floors = home.text(f"SELECT pilotfish.floors({literal(name)})") or b"{}"
+        home.run(t"LOCK {Relation(name):i}")
+        floors = home.text(t"SELECT pilotfish.floors({name})") or b"{}"
         entries.append((name, key, floors))
         for server in reversed(servers):
-            [(more_finish, more_link)] = server.run("SELECT * FROM pilotfish.replace_table(%s, %s, %s)", name, key, partition_stem(name))
-            server.run("SELECT pilotfish.interleave_table(%s, %s)", name, floors.decode())
+            [(more_finish, more_link)] = server.run(t"SELECT * FROM pilotfish.replace_table({name}, {key}, {partition_stem(name)})")
+            server.run(t"SELECT pilotfish.interleave_table({name}, {floors.decode()})")
         finish, link = finish + more_finish, link + more_link
         old = cluster.map.schema.tables[name]
         rows = _copy_rows(cluster, name, Table(old.columns, key, generated=old.generated))
         notes.append(f"{name}: sharded by {key}, {rows} rows verified")
     change.log(shard_tables_sql(entries))
-    home.run("SELECT pilotfish.run_all(%s::text[])", finish + link)
+    home.run(t"SELECT pilotfish.run_all({finish + link}::text[])")
     cluster.run(change.copy_referenced_tables())  # before the other shards check their foreign keys
     for server in others:
-        server.run("SELECT pilotfish.run_all(%s::text[])", finish + link)
+        server.run(t"SELECT pilotfish.run_all({finish + link}::text[])")
     for server in servers if keys else ():
-        server.run(f"ANALYZE {', '.join(identifier('public', name) for name in keys)}")
+        server.run(t"ANALYZE {identifiers(map(Relation, keys)):q}")
     return notes
 
 
 def _copy_rows(cluster: Cluster, name: str, table: Table) -> int:
     home, *others = servers = cluster.servers()
-    new, old, columns = identifier("public", name), identifier(DATA_SCHEMA, name), ", ".join(map(identifier, table.stored_columns))
-
-    def owned_by(shard: str) -> str:
-        bucket = bucket_sql(identifier(table.key), table.family, len(cluster.map.owners))
-        return f"{bucket} = ANY (ARRAY{cluster.map.buckets_of(shard)}::int[])"
-
+    new = Relation(name)
+    old = Relation(name, DATA_SCHEMA)
+    columns = identifiers(table.stored_columns)
     for server in others:
-        server.copy_from(home, name, table, owned_by(server.name), DATA_SCHEMA)
-    home.run(f"INSERT INTO {new} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {old} WHERE {owned_by(home.name)}")
+        server.copy_from(home, name, table, layout.owned_by(server.name, table, cluster.map), DATA_SCHEMA)
+    stays = layout.owned_by(home.name, table, cluster.map)
+    home.run(t"INSERT INTO {new:i} ({columns:q}) OVERRIDING SYSTEM VALUE SELECT {columns:q} FROM {old:i} WHERE {stays:q}")
     expected = home.checksum(old, table)
     counts, sums = zip(*(server.checksum(new, table) for server in servers), strict=True)
     if (sum(counts), sum(sums)) != expected:

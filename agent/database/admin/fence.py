@@ -14,19 +14,20 @@ partitions' locks, and only it can commit the switch.
 
 import time
 from collections.abc import Callable
+from string.templatelib import Template
 from typing import Final
 
 import psycopg
 
 from agent.database.admin import prepared
-from agent.database.admin.cluster import FENCE_LOCK, LOCK_CLASS, LOCK_HOLDERS, TURNSTILE_LOCK, AdminError, Cluster, Server, transactions
-from agent.database.sql.quoting import identifier
+from agent.database.admin.cluster import FENCE_LOCK, LOCK_CLASS, TURNSTILE_LOCK, AdminError, Cluster, Server, lock_holders, transactions
+from agent.database.sql.quoting import render
 
 _FIRST_WAIT_S: Final = 0.1
 _WORK_WAIT_MAX_S: Final = 2.0
 _WAIT_SHARE: Final = 0.25
 """A pause may wait for open transactions for this share of the time that the operation has spent trying."""
-_AGE: Final = "extract(epoch FROM clock_timestamp() - coalesce(xact_start, state_change))::float8"
+_AGE: Final = t"extract(epoch FROM clock_timestamp() - coalesce(xact_start, state_change))::float8"
 
 
 class TooSlow(Exception):
@@ -51,12 +52,12 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
     started, wait_s, longest_s = time.monotonic(), _FIRST_WAIT_S, 0.0
     while (elapsed_s := time.monotonic() - started) < timeout_s / _WAIT_SHARE + 120:
         drain_s = max(wait_s, min(elapsed_s * _WAIT_SHARE, timeout_s))
-        expendable = "false"
+        expendable = t"false"
         if elapsed_s > timeout_s:
-            _terminate_holders(servers, f"{_AGE} > {timeout_s}")
+            _terminate_holders(servers, t"{_AGE:q} > {timeout_s}")
             # Only a router that has missed the map holds the lock between transactions.
-            expendable = "true" if drain_s >= timeout_s else "xact_start IS NULL"
-        if _count_holders(servers, f"{_AGE} > {drain_s}"):
+            expendable = t"true" if drain_s >= timeout_s else t"xact_start IS NULL"
+        if _count_holders(servers, t"{_AGE:q} > {drain_s}"):
             time.sleep(0.02)  # a pause now would only time out
             continue
         prepared.finish_all(cluster)
@@ -75,29 +76,31 @@ def run_fenced(cluster: Cluster, work: Callable[[float], None], first: str = "",
             wait_s = min(wait_s * 1.25, _WORK_WAIT_MAX_S)
     for server in servers:
         if roles := prepared.unreachable_roles(server):
-            grant = f"GRANT {identifier(roles[0])} TO {identifier(server.url.user)}"
+            grant = render(t"GRANT {roles[0]:i} TO {server.url.user:i}")
             raise AdminError(f"cannot finish a prepared transaction of another role on shard {server.name}; run {grant} there")
     raise AdminError("cannot pause the shards: a direct connection holds a lock, or replication is too slow")
 
 
-def _count_holders(servers: list[Server], condition: str = "true", counted: str = "pid") -> int:
+def _count_holders(servers: list[Server], condition: Template = t"true", counted: Template = t"pid") -> int:
     """The connections that hold the fence lock and meet a condition on pg_stat_activity."""
     total = 0
     for server in servers:
-        server.run("SELECT pg_stat_clear_snapshot()")
-        total += server.value(f"SELECT count({counted}) FROM {LOCK_HOLDERS} AND {condition}", FENCE_LOCK)
+        server.run(t"SELECT pg_stat_clear_snapshot()")
+        total += server.value(t"SELECT count({counted:q}) FROM {lock_holders(FENCE_LOCK):q} AND {condition:q}")
     return total
 
 
-def _terminate_holders(servers: list[Server], condition: str) -> int:
-    return _count_holders(servers, condition, counted="pg_terminate_backend(pid)")
+def _terminate_holders(servers: list[Server], condition: Template) -> int:
+    return _count_holders(servers, condition, counted=t"pg_terminate_backend(pid)")
 
 
-def _exclude_routers(servers: list[Server], wait_s: float, expendable: str) -> None:
+def _exclude_routers(servers: list[Server], wait_s: float, expendable: Template) -> None:
     """Take the fence lock. The holders that meet the condition `expendable` after `wait_s` lose their connections."""
     for server in servers:
         # The timeout frees the routers if this process freezes.
-        server.run(f"SET LOCAL idle_in_transaction_session_timeout = '10s'; SELECT pg_advisory_xact_lock({LOCK_CLASS}, {TURNSTILE_LOCK})")
+        server.run(
+            t"SET LOCAL idle_in_transaction_session_timeout = '10s'; SELECT pg_advisory_xact_lock({LOCK_CLASS:l}, {TURNSTILE_LOCK:l})"
+        )
 
     # Open transactions may still join other shards, so queue for the lock only once they have ended.
     try:
@@ -106,7 +109,7 @@ def _exclude_routers(servers: list[Server], wait_s: float, expendable: str) -> N
         if not _terminate_holders(servers, expendable):
             raise
     for server in servers:
-        server.run(f"SELECT pg_advisory_xact_lock({LOCK_CLASS}, {FENCE_LOCK})")
+        server.run(t"SELECT pg_advisory_xact_lock({LOCK_CLASS}, {FENCE_LOCK})")
 
 
 def refresh_routers(cluster: Cluster) -> None:

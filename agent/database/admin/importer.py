@@ -3,12 +3,11 @@
 from collections.abc import Callable
 
 from agent.database.admin import layout, triggers
-from agent.database.admin.cluster import AdminError, Cluster, Server, transactions
+from agent.database.admin.cluster import AdminError, Cluster, Relation, Server, transactions
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, read_columns
 from agent.database.admin.operations import recover, require_settled
-from agent.database.sql.hashing import bucket_sql
-from agent.database.sql.quoting import identifier
+from agent.database.sql.quoting import identifiers, verbatim
 from agent.database.sql.shard_map import Table
 
 
@@ -31,17 +30,17 @@ def import_database(cluster: Cluster, source: Server, imported: Callable[[str, i
             raise
     else:
         refresh_routers(cluster)
-    relations = ", ".join(identifier("public", name) for name in tables)
+    relations = [Relation(name) for name in tables]
     with transactions(servers, lock_timeout_s=60):
         for server in servers:
-            with triggers.suspended(server, [identifier("public", name) for name in tables]):
-                server.run(f"TRUNCATE {relations}")
+            with triggers.suspended(server, relations):
+                server.run(t"TRUNCATE {identifiers(relations):q}")
                 _copy_tables(cluster, source, server, tables)
         for name, table in tables.items():
             imported(name, _verify(servers, source, name, table))
         _continue_sequences(cluster, source)
     for server in servers:
-        server.run(f"ANALYZE {relations}")
+        server.run(t"ANALYZE {identifiers(relations):q}")
     cluster.publish(importing=False)
 
 
@@ -49,16 +48,15 @@ def _copy_tables(cluster: Cluster, source: Server, server: Server, tables: dict[
     """Give one shard its rows."""
     for name, table in tables.items():
         if table.key:
-            bucket = bucket_sql(identifier(table.key), table.family, len(cluster.map.owners))
-            server.copy_from(source, name, table, f"{bucket} = ANY (ARRAY{cluster.map.buckets_of(server.name)}::int[])")
+            server.copy_from(source, name, table, layout.owned_by(server.name, table, cluster.map))
         elif table.reference or server.name == cluster.map.home:
             server.copy_from(source, name, table)
 
 
 def _matching_tables(cluster: Cluster, source: Server) -> dict[str, Table]:
-    if source.value("SELECT to_regnamespace('pilotfish_data')"):
+    if source.value(t"SELECT to_regnamespace('pilotfish_data')"):
         raise AdminError("the source is itself a shard")
-    stored = f"SELECT nspname, relname FROM {USER_RELATIONS} WHERE relkind IN ('r', 'p') AND NOT relispartition"
+    stored = t"SELECT nspname, relname FROM {USER_RELATIONS:q} WHERE relkind IN ('r', 'p') AND NOT relispartition"
     own, theirs = set(cluster[cluster.map.home].run(stored)), set(source.run(stored))
     tables = {name: table for name, table in cluster.map.schema.tables.items() if ("public", name) in own}
     if outside := sorted(".".join(name) for name in theirs if name[0] != "public"):
@@ -76,12 +74,12 @@ def _matching_tables(cluster: Cluster, source: Server) -> dict[str, Table]:
 def _require_empty(cluster: Cluster, tables: dict[str, Table]) -> None:
     for server in cluster.servers():
         for name in tables:
-            if server.run(f"SELECT 1 FROM {identifier('public', name)} LIMIT 1"):
+            if server.run(t"SELECT 1 FROM {Relation(name):i} LIMIT 1"):
                 raise AdminError(f"table {name} already has rows on shard {server.name}; an import needs empty tables")
 
 
 def _verify(servers: list[Server], source: Server, name: str, table: Table) -> int:
-    relation = identifier("public", name)
+    relation = Relation(name)
     expected = source.checksum(relation, table)
     copies = [server.checksum(relation, table) for server in servers]
     if not table.reference:
@@ -95,8 +93,8 @@ def _continue_sequences(cluster: Cluster, source: Server) -> None:
     for server in cluster.servers():
         interleaved = layout.floors(server)
         for sequence in layout.sequences(server):
-            [(value, used)] = source.run(f"SELECT last_value, is_called FROM {sequence}")
+            [(value, used)] = source.run(t"SELECT last_value, is_called FROM {verbatim(sequence):q}")
             if sequence in interleaved:
                 layout.interleave(server, {sequence: value if used else value - 1})
             else:
-                server.run("SELECT setval(%s, %s, %s)", sequence, value, used)
+                server.run(t"SELECT setval({sequence}, {value}, {used})")

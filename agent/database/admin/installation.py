@@ -5,6 +5,7 @@ from importlib.resources import files
 from typing import Final
 
 from agent.database.admin.cluster import Server
+from agent.database.sql.quoting import verbatim
 from agent.database.sql.shard_map import ShardMap
 
 _REPEATABLE: Final = (
@@ -22,7 +23,7 @@ _REPEATABLE: Final = (
     "moves",
     "ids",
 )
-ENABLE_GUARDS: Final = "INSERT INTO pilotfish.guards_enabled DEFAULT VALUES ON CONFLICT DO NOTHING"
+ENABLE_GUARDS: Final = t"INSERT INTO pilotfish.guards_enabled DEFAULT VALUES ON CONFLICT DO NOTHING"
 
 
 def read_sql(name: str) -> str:
@@ -30,15 +31,15 @@ def read_sql(name: str) -> str:
 
 
 def install_functions(server: Server) -> None:
-    server.run("SET LOCAL check_function_bodies = off")
+    server.run(t"SET LOCAL check_function_bodies = off")
     for name in _REPEATABLE:
-        server.run(read_sql(name))
-    server.run("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pilotfish TO PUBLIC")
+        server.run(verbatim(read_sql(name)))
+    server.run(t"GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pilotfish TO PUBLIC")
 
 
 def install(server: Server, shard_map: ShardMap) -> None:
     """On an empty database, in the caller's transaction."""
-    server.run(read_sql("catalog"))
+    server.run(verbatim(read_sql("catalog")))
     install_functions(server)
     server.store_map(shard_map)
     server.run(ENABLE_GUARDS)
@@ -46,7 +47,7 @@ def install(server: Server, shard_map: ShardMap) -> None:
 
 def share_secret(home: Server, servers: list[Server]) -> None:
     """Give these shards the secret with which the home shard signs its changes to reference tables."""
-    home.run("INSERT INTO pilotfish.secret SELECT %s WHERE NOT EXISTS (TABLE pilotfish.secret)", secrets.token_hex(32))
-    secret = home.value("TABLE pilotfish.secret")
+    home.run(t"INSERT INTO pilotfish.secret SELECT {secrets.token_hex(32)} WHERE NOT EXISTS (TABLE pilotfish.secret)")
+    secret = home.value(t"TABLE pilotfish.secret")
     for server in servers:
-        server.run("INSERT INTO pilotfish.secret SELECT %s WHERE NOT EXISTS (TABLE pilotfish.secret)", secret)
+        server.run(t"INSERT INTO pilotfish.secret SELECT {secret} WHERE NOT EXISTS (TABLE pilotfish.secret)")

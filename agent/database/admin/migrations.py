@@ -17,6 +17,7 @@ from agent.database.admin.installation import install
 from agent.database.admin.script import migration_statements, step_kind
 from agent.database.sql import reference_tables
 from agent.database.sql.placement import assign
+from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import UPDATE_GUARDS, SchemaChange
 from agent.database.sql.shard_map import REVISION, Schema, Shard, ShardMap
 
@@ -37,8 +38,8 @@ def _check_distribution(cluster: Cluster) -> None:
 
 
 def is_applied(cluster: Cluster, name: str, script: str) -> bool:
-    query = "SELECT 1 FROM pilotfish.migrations WHERE digest = %s"
-    return cluster.map.version > 0 and bool(cluster[cluster.map.home].run(query, _digest(name, script)))
+    query = t"SELECT 1 FROM pilotfish.migrations WHERE digest = {_digest(name, script)}"
+    return cluster.map.version > 0 and bool(cluster[cluster.map.home].run(query))
 
 
 def _digest(name: str, script: str) -> str:
@@ -63,7 +64,7 @@ def migrate(cluster: Cluster, name: str, script: str) -> list[str]:
             if not change.map.schema.tables[table].distributed:
                 raise AdminError(f"table {table} needs its shard key {listed[table]}, and must be empty when it gets it")
         for server in servers:
-            server.run("SET CONSTRAINTS ALL IMMEDIATE")  # a deferred violation must surface before any shard commits
+            server.run(t"SET CONSTRAINTS ALL IMMEDIATE")  # a deferred violation must surface before any shard commits
         return record(cluster, change, _digest(name, script)), change
 
     cluster.map, change = with_short_locks(servers, apply)
@@ -79,20 +80,21 @@ def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
         cluster.run(change.apply(sql))
         return
     cluster.run(change.begin_statement())
-    repeated = [sql.decode()] if kind == "data" else []
+    statement = verbatim(sql.decode())
+    repeated = [statement] if kind == "data" else []
     if kind == "data":
         for server in (home, *others):
             if others:  # a trigger would write to this shard's copy of a reference table alone
-                server.run("SET LOCAL pilotfish.reference_writes = apply")
-            server.run(sql.decode())
-            server.run("SET LOCAL pilotfish.reference_writes = ''")
+                server.run(t"SET LOCAL pilotfish.reference_writes = apply")
+            server.run(statement)
+            server.run(t"SET LOCAL pilotfish.reference_writes = ''")
     else:
         home.run(reference_tables.START_CAPTURE)
-        home.run(sql.decode())
+        home.run(statement)
         changes = home.text(reference_tables.TAKE_CHANGES)
         cluster.run(reference_tables.replicate(changes, home.name, [server.name for server in others], repeated))
-    for statement in repeated:
-        change.log(statement, kind="data")
+    for step in repeated:
+        change.log(step, kind="data")
 
 
 def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: object) -> ShardMap:
@@ -110,4 +112,4 @@ def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: 
 
 
 def log_entry(server: Server, number: int, digest: str, document: str) -> None:
-    server.run("INSERT INTO pilotfish.migrations VALUES (%s, %s, %s)", number, digest, document)
+    server.run(t"INSERT INTO pilotfish.migrations VALUES ({number}, {digest}, {document})")

@@ -20,26 +20,27 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
+from string.templatelib import Template
 from typing import Final
 
 import psycopg
 from msgspec.structs import replace
 
 from agent.database.admin import layout, triggers
-from agent.database.admin.cluster import AdminError, Cluster, Server, conninfo, transactions, with_short_locks
+from agent.database.admin.cluster import AdminError, Cluster, Relation, Server, conninfo, transactions, with_short_locks
 from agent.database.admin.fence import refresh_routers, run_fenced, wait_briefly
 from agent.database.admin.inspection import check_rows_are_valid
 from agent.database.postgres.url import ServerUrl
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifiers, joined
 from agent.database.sql.shard_map import DATA_SCHEMA, Move, ShardMap, Table, partition_name
 
 Progress = Callable[[Move, str], None]
 """Called before each step of a move, and with "done"."""
 _RETIRED_SCHEMA: Final = "pilotfish_retired"
-_SUBSCRIPTION_OPTIONS: Final = "create_slot = false, synchronous_commit = on, streaming = off, disable_on_error = true"
-_MAY_REPLICATE: Final = """EXISTS (SELECT FROM pg_roles WHERE CASE rolname WHEN current_user THEN rolsuper OR rolreplication
+_SUBSCRIPTION_OPTIONS: Final = t"create_slot = false, synchronous_commit = on, streaming = off, disable_on_error = true"
+_MAY_REPLICATE: Final = t"""EXISTS (SELECT FROM pg_roles WHERE CASE rolname WHEN current_user THEN rolsuper OR rolreplication
     WHEN 'rds_replication' THEN pg_has_role(oid, 'USAGE') WHEN 'neon_superuser' THEN pg_has_role(oid, 'USAGE') END)"""
-_RELEASE_PARTITIONS: Final = "SELECT pilotfish.release_moving_partitions()"
+_RELEASE_PARTITIONS: Final = t"SELECT pilotfish.release_moving_partitions()"
 _STALL_S: Final = 60.0
 _PAUSED_COPY_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -50,19 +51,19 @@ def _replication_name(shard_map: ShardMap) -> str:
 
 
 def preflight(source: Server, target: Server) -> None:
-    def free(setting: str, used: str) -> str:
-        return f"current_setting('{setting}')::int - (SELECT count(*) FROM {used})"
+    def free(setting: str, used: Template) -> Template:
+        return t"current_setting({setting})::int - (SELECT count(*) FROM {used:q})"
 
     checks = (
-        (source, "wal_level = logical", "current_setting('wal_level') = 'logical'"),
+        (source, "wal_level = logical", t"current_setting('wal_level') = 'logical'"),
         (source, "a login with the REPLICATION attribute (on RDS, the role rds_replication)", _MAY_REPLICATE),
-        (source, "3 free replication slots", free("max_replication_slots", "pg_replication_slots") + " >= 3"),
-        (source, "3 free WAL senders", free("max_wal_senders", "pg_stat_replication") + " >= 3"),
-        (target, "2 free replication workers", free("max_logical_replication_workers", "pg_stat_subscription WHERE pid > 0") + " >= 2"),
+        (source, "3 free replication slots", free("max_replication_slots", t"pg_replication_slots") + t" >= 3"),
+        (source, "3 free WAL senders", free("max_wal_senders", t"pg_stat_replication") + t" >= 3"),
+        (target, "2 free replication workers", free("max_logical_replication_workers", t"pg_stat_subscription WHERE pid > 0") + t" >= 2"),
     )
     problems = []
     for server, need, test in checks:
-        if not server.value(f"SELECT {test}"):
+        if not server.value(t"SELECT {test:q}"):
             problems.append(f"shard {server.name} needs {need}")
     if problems:
         raise AdminError("\n".join(problems))
@@ -84,10 +85,10 @@ def _cannot_replicate(table: Table, shard_map: ShardMap) -> bool:
     return shard_map.schema.server_version >= 18 and bool(table.generated) and not table.primary_key
 
 
-def _hide_unless_owned(server: Server, partition: str) -> None:
+def _hide_unless_owned(server: Server, partition: Relation) -> None:
     """Keep the foreign keys to reference tables away from a partition while its shard does not own it. See `sql/moves.sql`."""
-    if with_short_locks([server], partial(server.value, "SELECT pilotfish.hide_unless_owned(%s)", partition)):
-        server.run(f'ALTER TABLE {partition} VALIDATE CONSTRAINT "!pilotfish moving"')
+    if with_short_locks([server], partial(server.value, t"SELECT pilotfish.hide_unless_owned({str(partition)})")):
+        server.run(t'ALTER TABLE {partition:i} VALIDATE CONSTRAINT "!pilotfish moving"')
 
 
 class Mover:
@@ -99,8 +100,8 @@ class Mover:
         self._progress = partial(progress, move)
         self._source, self._target = cluster[move.source], cluster[move.target]
         self._name = _replication_name(cluster.map)
-        self._partitions: dict[str, Table] = {}
-        self._copied_in_pause: list[str] = []
+        self._partitions: dict[Relation, Table] = {}
+        self._copied_in_pause: list[Relation] = []
         for name in layout.sharded_tables(cluster.map):
             table = cluster.map.schema.tables[name]
             for bucket in move.buckets:
@@ -119,10 +120,11 @@ class Mover:
         self._progress("prepare")
         self._subscribe()
         self._begin_step("copy")
-        syncing = "SELECT 1 FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid WHERE subname = %s AND srsubstate <> 'r'"
-        self._await_replication(lambda: not self._target.run(syncing, self._name))
+        syncing = t"""SELECT 1 FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid
+            WHERE subname = {self._name} AND srsubstate <> 'r'"""
+        self._await_replication(lambda: not self._target.run(syncing))
         for name in self._partitions:
-            self._target.run(f"ANALYZE {name}")
+            self._target.run(t"ANALYZE {name:i}")
         self._begin_step("verify", fencing=True)
         pause_s = self._verify()
         self._begin_step("switch", fencing=True)
@@ -132,7 +134,8 @@ class Mover:
         self._progress("done")
 
     def _check_paused_copy(self) -> None:
-        sizes = dict(self._source.run("SELECT name, pg_table_size(name) FROM unnest(%s::text[]) name", self._copied_in_pause))
+        names = list(map(str, self._copied_in_pause))
+        sizes = dict(self._source.run(t"SELECT name, pg_table_size(name) FROM unnest({names}::text[]) name"))
         if sum(sizes.values()) > _PAUSED_COPY_BYTES_MAX:
             largest = max(sizes, key=sizes.__getitem__)
             raise AdminError(
@@ -151,8 +154,8 @@ class Mover:
         ):
             for name in self._copied_in_pause:
                 table = self._partitions[name]
-                target.run(f"DELETE FROM {name}")
-                target.copy_rows(self._source, name, name, table)
+                target.run(t"DELETE FROM {name:i}")
+                target.copy_rows(self._source, t"{name:i}", name, table)
                 if target.checksum(name, table) != self._source.checksum(name, table):
                     raise AdminError(f"verification failed: {name} differs between shards {self._source.name} and {target.name}")
 
@@ -165,21 +168,22 @@ class Mover:
         layout.create_partitions(self._target, self._cluster.map, [bucket])
 
     def _subscribe(self) -> None:
-        source, target, name = self._source, self._target, identifier(self._name)
+        source, target, name = self._source, self._target, self._name
         for bucket in self._move.buckets:
             with_short_locks([target], partial(self._attach_partitions, bucket))
         for partition in self._partitions:
             _hide_unless_owned(source, partition)
             _hide_unless_owned(target, partition)
-            with_short_locks([target], partial(target.run, "SELECT pilotfish.protect_copy(%s)", partition))
-        source.run(f"CREATE PUBLICATION {name} FOR TABLE {', '.join(['pilotfish.markers', *self._replicated])}")
+            with_short_locks([target], partial(target.run, t"SELECT pilotfish.protect_copy({str(partition)})"))
+        published = identifiers([Relation("markers", "pilotfish"), *self._replicated])
+        source.run(t"CREATE PUBLICATION {name:i} FOR TABLE {published:q}")
         # Creating the slot inside CREATE SUBSCRIPTION would hang if both shards share a server.
-        source.run("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", self._name)
+        source.run(t"SELECT pg_create_logical_replication_slot({self._name}, 'pgoutput')")
         failures = []
         for url in _subscription_urls(source.url):
             try:
                 target.run(
-                    f"CREATE SUBSCRIPTION {name} CONNECTION {literal(conninfo(url))} PUBLICATION {name} WITH ({_SUBSCRIPTION_OPTIONS})"
+                    t"CREATE SUBSCRIPTION {name:i} CONNECTION {conninfo(url):l} PUBLICATION {name:i} WITH ({_SUBSCRIPTION_OPTIONS:q})"
                 )
                 return
             except psycopg.errors.ConnectionFailure as error:
@@ -187,11 +191,11 @@ class Mover:
         raise AdminError("\n".join([f"the server of shard {target.name} cannot connect to shard {source.name}:", *failures]))
 
     def _await_replication(self, condition: Callable[[], object]) -> None:
-        state = "SELECT subenabled, EXISTS (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND pid > 0) FROM pg_subscription s"
+        state = t"SELECT subenabled, EXISTS (SELECT FROM pg_stat_subscription WHERE subid = s.oid AND pid > 0) FROM pg_subscription s"
         running_at, delay_s = time.monotonic(), 0.002
         while not condition():
             self._send_marker()  # idle replication workers advance only once a second
-            [(enabled, running)] = self._target.run(f"{state} WHERE subname = %s", self._name) or [(False, False)]
+            [(enabled, running)] = self._target.run(t"{state:q} WHERE subname = {self._name}") or [(False, False)]
             running_at = time.monotonic() if running else running_at
             if not enabled or time.monotonic() > running_at + _STALL_S:
                 raise AdminError(f"replication to shard {self._target.name} stopped; its server log has the reason")
@@ -200,8 +204,8 @@ class Mover:
     def _send_marker(self, source: Server | None = None) -> Callable[[], object]:
         """Returns a test for whether the target has everything that the source has committed so far."""
         marker = secrets.token_hex(16)
-        (source or self._source).run(f"SET LOCAL synchronous_commit = local; INSERT INTO pilotfish.markers VALUES ({literal(marker)})")
-        return lambda: self._target.run("SELECT 1 FROM pilotfish.markers WHERE id = %s", marker)
+        (source or self._source).run(t"SET LOCAL synchronous_commit = local; INSERT INTO pilotfish.markers VALUES ({marker:l})")
+        return lambda: self._target.run(t"SELECT 1 FROM pilotfish.markers WHERE id = {marker}")
 
     def _while_identical(self, work: Callable[[float], None]) -> float:
         """Run `work` during a pause in which the target has caught up. It receives the time that it may wait.
@@ -212,7 +216,7 @@ class Mover:
 
             def paused(wait_s: float) -> None:
                 if self._partitions:  # also exclude writers that bypass the routers
-                    self._source.run(f"LOCK {', '.join(self._partitions)} IN SHARE MODE")
+                    self._source.run(t"LOCK {identifiers(self._partitions):q} IN SHARE MODE")
                 wait_briefly(self._send_marker(outside_transaction), wait_s)
                 work(wait_s)
 
@@ -225,7 +229,7 @@ class Mover:
 
             def take_snapshots(wait_s: float) -> None:
                 for server in (original, copy):
-                    server.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+                    server.run(t"BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
 
             pause_s = self._while_identical(take_snapshots)
             self._cluster.publish(fencing=False)
@@ -247,8 +251,9 @@ class Mover:
 
         def commit(wait_s: float) -> None:
             self._copy_in_pause()
-            self._source.run("".join(f"ALTER TABLE {name} SET SCHEMA {_RETIRED_SCHEMA};" for name in self._partitions))
-            self._source.run(f"ALTER PUBLICATION {identifier(self._name)} SET TABLE pilotfish.markers")
+            retirements = [t"ALTER TABLE {name:i} SET SCHEMA {_RETIRED_SCHEMA:i}" for name in self._partitions]
+            self._source.run(joined(retirements, t";"))
+            self._source.run(t"ALTER PUBLICATION {self._name:i} SET TABLE pilotfish.markers")
             layout.continue_sequences(self._source, self._target)
             for server in cluster.servers():
                 server.store_map(switched)
@@ -268,65 +273,65 @@ def clean_up(cluster: Cluster) -> None:
     name = _replication_name(cluster.map)
     for server in cluster.servers():
         # The slots of the initial copy are named after the subscription's OID, so they must go first.
-        query = """SELECT format('^pg_%%s_sync_[0-9]+_%%s$', s.oid, system_identifier) FROM pg_control_system(), pg_subscription s
-            JOIN pg_database d ON d.oid = subdbid WHERE subname = %s AND datname = current_database()"""
-        for sync_slots in server.column(query, name):
-            server.run(f"ALTER SUBSCRIPTION {identifier(name)} DISABLE")
-            workers = "SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = %s AND pid > 0"
-            _repeat_while_rows(server, workers, name)
+        query = t"""SELECT format('^pg_%s_sync_[0-9]+_%s$', s.oid, system_identifier) FROM pg_control_system(), pg_subscription s
+            JOIN pg_database d ON d.oid = subdbid WHERE subname = {name} AND datname = current_database()"""
+        for sync_slots in server.column(query):
+            server.run(t"ALTER SUBSCRIPTION {name:i} DISABLE")
+            workers = t"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = {name} AND pid > 0"
+            _repeat_while_rows(server, workers)
             _drop_slots(cluster, sync_slots)
-            server.run(f"ALTER SUBSCRIPTION {identifier(name)} SET (slot_name = NONE)")
-            server.run(f"DROP SUBSCRIPTION {identifier(name)}")
+            server.run(t"ALTER SUBSCRIPTION {name:i} SET (slot_name = NONE)")
+            server.run(t"DROP SUBSCRIPTION {name:i}")
     _drop_slots(cluster, f"^{name}$")
     for server in cluster.servers():
-        server.run(f"DROP PUBLICATION IF EXISTS {identifier(name)}; DELETE FROM pilotfish.markers")
+        server.run(t"DROP PUBLICATION IF EXISTS {name:i}; DELETE FROM pilotfish.markers")
         _drop_unowned_partitions(server, cluster.map)
         with_short_locks([server], partial(server.run, _RELEASE_PARTITIONS))
     cluster.publish(step="", fencing=False)
 
 
-def _repeat_while_rows(server: Server, sql: str, parameter: str) -> None:
+def _repeat_while_rows(server: Server, sql: Template) -> None:
     deadline = time.monotonic() + _STALL_S
     while time.monotonic() < deadline:
         with suppress(psycopg.errors.ObjectInUse, psycopg.errors.UndefinedObject):
-            if not server.run(sql, parameter):
+            if not server.run(sql):
                 return
         time.sleep(0.01)
     raise AdminError(f"replication on shard {server.name} does not stop")
 
 
 def _drop_slots(cluster: Cluster, pattern: str) -> None:
-    drop = """SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
-        FROM pg_replication_slots WHERE slot_name ~ %s AND database = current_database()"""
+    drop = t"""SELECT CASE WHEN active THEN pg_terminate_backend(active_pid)::text ELSE pg_drop_replication_slot(slot_name)::text END
+        FROM pg_replication_slots WHERE slot_name ~ {pattern} AND database = current_database()"""
     for server in cluster.servers():
-        _repeat_while_rows(server, drop, pattern)
+        _repeat_while_rows(server, drop)
 
 
 def _drop_unowned_partitions(server: Server, shard_map: ShardMap) -> None:
-    schemas = dict(server.run("SELECT tablename, schemaname FROM pg_tables WHERE schemaname IN (%s, %s)", DATA_SCHEMA, _RETIRED_SCHEMA))
+    schemas = dict(server.run(t"SELECT tablename, schemaname FROM pg_tables WHERE schemaname IN ({DATA_SCHEMA}, {_RETIRED_SCHEMA})"))
     for bucket, owner in enumerate(shard_map.owners):
         partitions = {}
         for table in layout.sharded_tables(shard_map):
             if schema := schemas.get(partition_name(table, bucket)):
-                partitions[identifier("public", table)] = layout.partition(table, bucket, schema)
+                partitions[Relation(table)] = layout.partition(table, bucket, schema)
         if partitions and owner != server.name:
             with_short_locks([server], partial(_drop_partitions, server, partitions))
 
 
-def _drop_partitions(server: Server, partitions: dict[str, str]) -> None:
+def _drop_partitions(server: Server, partitions: dict[Relation, Relation]) -> None:
     """Drop one bucket's partitions, given by parent. Foreign keys between them decide the order."""
-    server.run("LOCK pilotfish.map")  # waits, on replicas, for reads that started under an older map
+    server.run(t"LOCK pilotfish.map")  # waits, on replicas, for reads that started under an older map
     layout.lock_for_partitions(server, dropping=True)
     remaining = dict(partitions)
     while count := len(remaining):
         for parent, name in list(remaining.items()):
             with suppress(psycopg.errors.ForeignKeyViolation), server.connection.transaction():
-                server.run(f"ALTER TABLE {parent} DETACH PARTITION {name}; DROP TABLE {name}")
+                server.run(t"ALTER TABLE {parent:i} DETACH PARTITION {name:i}; DROP TABLE {name:i}")
                 del remaining[parent]
         if len(remaining) == count:  # the rows refer to each other
-            deletions = ", ".join(f"d{number} AS (DELETE FROM {name})" for number, name in enumerate(remaining.values()))
+            deletions = joined(t"d{number:l} AS (DELETE FROM {name:i})" for number, name in enumerate(remaining.values()))
             with triggers.suspended(server, remaining.values()):
-                server.run(f"WITH {deletions} SELECT")
+                server.run(t"WITH {deletions:q} SELECT")
             for parent, name in remaining.items():
-                server.run(f"ALTER TABLE {parent} DETACH PARTITION {name}; DROP TABLE {name}")
+                server.run(t"ALTER TABLE {parent:i} DETACH PARTITION {name:i}; DROP TABLE {name:i}")
             return

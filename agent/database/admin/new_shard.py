@@ -5,6 +5,7 @@ import psycopg
 from agent.database.admin import catalog_facts, installation, layout, migrations, reference_copies, replay
 from agent.database.admin.cluster import AdminError, Cluster, Server
 from agent.database.sql.ddl import adapt, register_sql
+from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import SETTLE, keyed_routines_sql
 from agent.database.sql.schema_rules import check_identical
 from agent.database.sql.shard_map import Schema, ShardMap
@@ -28,7 +29,7 @@ def _create_schema(cluster: Cluster, server: Server, schema: Schema) -> None:
     """Copy the schema from the catalogs. Only if it has objects that this cannot describe, repeat every change that led to it."""
     home = cluster[cluster.map.home]
     log, steps = replay.log_after(cluster, 0)
-    uncopyable = home.value("SELECT pilotfish.uncopyable_object()")
+    uncopyable = home.value(t"SELECT pilotfish.uncopyable_object()")
     if uncopyable is None:
         _copy_schema(home, server, schema)
     else:
@@ -45,13 +46,13 @@ def _create_schema(cluster: Cluster, server: Server, schema: Schema) -> None:
 
 def _copy_schema(home: Server, server: Server, schema: Schema) -> None:
     statements = []
-    for statement, rest in home.run("SELECT statement, rest FROM pilotfish.schema_statements() ORDER BY phase, object"):
+    for statement, rest in home.run(t"SELECT statement, rest FROM pilotfish.schema_statements() ORDER BY phase, object"):
         may_notify = statement.startswith("CREATE OR REPLACE") and "notify" in statement.lower()
         definition = adapt(statement.encode(), schema).other_sql if may_notify else statement
         statements.append(definition + (rest or ""))
-    server.run("SELECT pilotfish.run_in_any_order(%s::text[])", statements)
-    for statement in home.column("SELECT pilotfish.default_privilege_statements()"):
-        server.run(statement)
+    server.run(t"SELECT pilotfish.run_in_any_order({statements}::text[])")
+    for statement in home.column(t"SELECT pilotfish.default_privilege_statements()"):
+        server.run(verbatim(statement))
     for name in schema.distributed:
         server.run(register_sql(name, schema.tables[name].key))
     server.run(keyed_routines_sql(schema.keyed_routines))

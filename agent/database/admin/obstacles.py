@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from string.templatelib import Template
 from typing import Final, NamedTuple
 
 import msgspec
@@ -12,18 +13,18 @@ from agent.database.admin.installation import read_sql
 from agent.database.sql.hashing import KEY_TYPES
 from agent.database.sql.keyed_policies import stays_within_key
 from agent.database.sql.keyed_routines import prove_routines
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_rules import usage_problems, with_policy_usage
 from agent.database.sql.shard_map import REVISION, Schema, Table, View
 
-_TABLES: Final = """SELECT relname, json_object_agg(attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
+_TABLES: Final = t"""SELECT relname, json_object_agg(attname, CASE typnamespace WHEN 'pg_catalog'::regnamespace THEN typname ELSE '' END
     ORDER BY attnum) FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_type t ON t.oid = atttypid
     WHERE relnamespace = to_regnamespace('public') AND relkind IN ('r', 'p') AND NOT relispartition AND attnum > 0 AND NOT attisdropped
     GROUP BY 1 ORDER BY 1"""
-_FOREIGN_KEYS: Final = """SELECT source.relname, target.relname FROM pg_constraint
+_FOREIGN_KEYS: Final = t"""SELECT source.relname, target.relname FROM pg_constraint
     JOIN pg_class source ON source.oid = conrelid JOIN pg_class target ON target.oid = confrelid
     WHERE source.relnamespace = to_regnamespace('public') AND target.relnamespace = source.relnamespace"""
-_POLICIES: Final = """SELECT tablename, condition FROM pg_policies, unnest(ARRAY[qual, with_check]) condition
+_POLICIES: Final = t"""SELECT tablename, condition FROM pg_policies, unnest(ARRAY[qual, with_check]) condition
     WHERE schemaname = 'public' AND condition IS NOT NULL"""
 _IS_USER_SCHEMA: Final = r"\1::regnamespace::text !~ '^(pg_|information_schema$)'"
 
@@ -39,7 +40,7 @@ class Survey(NamedTuple):
 
 def survey(server: Server, wanted_keys: Sequence[str]) -> Survey:
     """A wanted key is a column, for every table that has it, or `table.column`."""
-    server.run("SET default_transaction_read_only = on")
+    server.run(t"SET default_transaction_read_only = on")
     columns: dict[str, dict[str, str]] = dict(server.run(_TABLES))
     keys = _shard_keys(columns, wanted_keys)
     links = server.run(_FOREIGN_KEYS)
@@ -49,15 +50,20 @@ def survey(server: Server, wanted_keys: Sequence[str]) -> Survey:
         if not referenced:
             break
         keys |= dict.fromkeys(sorted(referenced), "")
-    parameter = literal(msgspec.json.encode(keys).decode())
-    in_catalogs = server.column(read_sql("obstacles").replace("$1", parameter))
-    consequences = server.column(read_sql("consequences").replace("$1", parameter))
+    in_catalogs = server.column(_query_with_keys("obstacles", keys))
+    consequences = server.column(_query_with_keys("consequences", keys))
 
     tables = {}
     for name, types in columns.items():
         key = keys.get(name, "")
         tables[name] = Table(types, key) if types.get(key) in KEY_TYPES else Table(types, reference=name in keys)
     return Survey(keys, [*in_catalogs, *_code_obstacles(server, _read_schema(server, tables))], consequences)
+
+
+def _query_with_keys(file: str, keys: dict[str, str]) -> Template:
+    """The query in a file, whose one parameter is the shard keys."""
+    before, after = read_sql(file).split("$1")
+    return verbatim(before) + t"{msgspec.json.encode(keys).decode()}" + verbatim(after)
 
 
 def _shard_keys(columns: Mapping[str, Mapping[str, str]], wanted_keys: Sequence[str]) -> dict[str, str]:
@@ -72,32 +78,32 @@ def _shard_keys(columns: Mapping[str, Mapping[str, str]], wanted_keys: Sequence[
     return dict(sorted(keys.items()))
 
 
-def _standalone_query(file: str, function: str) -> str:
+def _standalone_query(file: str, function: str) -> Template:
     """The query of one of the shards' functions, for a database that lacks them. So this check reads code exactly as a shard does."""
     found = re.search(rf"FUNCTION pilotfish\.{function}\(.*? AS (\$\w*\$)(.*?)\1", read_sql(file), re.DOTALL)
     assert found is not None
     query = re.sub(r"pilotfish\.is_user_schema\((\w+)\)", _IS_USER_SCHEMA, found[2])
     query = query.replace("pilotfish.supplying_patterns()", "unnest('{}'::text[], '{}'::oid[])")  # no primary key is widened yet
     query = query.replace("SELECT relid FROM pilotfish.distributed()", "SELECT oid FROM relation")  # any table may become distributed
-    return query.replace("pilotfish.without_key_check", "")
+    return verbatim(query.replace("pilotfish.without_key_check", ""))
 
 
 def _read_schema(server: Server, tables: dict[str, Table]) -> Schema:
     """The schema as a router would know it after `distribute`."""
     usage = _standalone_query("schema", "usage_documents")
-    document = server.text(f"SELECT json_strip_nulls(to_json(usage)) FROM ({usage}) usage (relations, routines)")
+    document = server.text(t"SELECT json_strip_nulls(to_json(usage)) FROM ({usage:q}) usage (relations, routines)")
     schema = replace(
         msgspec.json.decode(document or b"{}", type=Schema),
         tables=tables,
         revision=REVISION,
         guarded=True,
-        views={name: View("") for name in server.column("SELECT viewname FROM pg_views WHERE schemaname = 'public'")},
-        sequences=frozenset(server.column("SELECT sequencename FROM pg_sequences")),
-        aggregates=frozenset(server.column("SELECT proname FROM pg_proc WHERE prokind = 'a'")),
+        views={name: View("") for name in server.column(t"SELECT viewname FROM pg_views WHERE schemaname = 'public'")},
+        sequences=frozenset(server.column(t"SELECT sequencename FROM pg_sequences")),
+        aggregates=frozenset(server.column(t"SELECT proname FROM pg_proc WHERE prokind = 'a'")),
     )
     mentioning = [name for name, used in schema.routines.items() if schema.sharded_among(used.relations)]
-    names = literal(msgspec.json.encode(mentioning).decode())
-    sources = server.text(f"SELECT ({_standalone_query('guards', 'routine_sources')}) FROM (VALUES ({names}::json)) given (names)")
+    names = msgspec.json.encode(mentioning).decode()
+    sources = server.text(t"SELECT ({_standalone_query('guards', 'routine_sources'):q}) FROM (VALUES ({names}::json)) given (names)")
     return replace(schema, keyed_routines=prove_routines(sources, schema))
 
 
@@ -113,7 +119,7 @@ def _code_obstacles(server: Server, schema: Schema) -> Iterator[str]:
             remedy = "restrict each sharded table to the key in one argument, or move that part to the application"
             yield f"function {name} mentions {hidden[0]}, so calls of it would be refused; {remedy}"
 
-    sources = dict(server.run("SELECT proname, prosrc FROM pg_proc WHERE proname = ANY (%s)", list(schema.routines)))
+    sources = dict(server.run(t"SELECT proname, prosrc FROM pg_proc WHERE proname = ANY ({list(schema.routines)})"))
     references = [name for name, table in schema.tables.items() if table.reference]
     for table in schema.sharded_among(schema.tables):
         for routine in sorted(schema.usage(relations=[table]).routines & sources.keys()):

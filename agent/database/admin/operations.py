@@ -8,14 +8,14 @@ from time import time
 from msgspec.structs import replace
 
 from agent.database.admin import installation, layout, migrations, new_shard, prepared, replay
-from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Server, with_short_locks
+from agent.database.admin.cluster import FAILURES, AdminError, Cluster, Relation, Server, with_short_locks
 from agent.database.admin.fence import refresh_routers
 from agent.database.admin.inspection import USER_RELATIONS, check_new_shard, check_rows_are_valid
 from agent.database.admin.moves import Mover, Progress, clean_up, preflight
 from agent.database.config import DatabaseConfig
 from agent.database.migrations import migrate_functions, migrate_schema
 from agent.database.sql.placement import assign, moves_to
-from agent.database.sql.quoting import identifier
+from agent.database.sql.quoting import identifiers
 from agent.database.sql.shard_map import INTERNAL_SCHEMAS, Move, Shard, ShardMap
 
 
@@ -91,7 +91,7 @@ def plan_add(cluster: Cluster, shard: str) -> tuple[Move, ...]:
             raise AdminError(f"a database can have at most {layout.SEQUENCE_STRIDE} shards, including drained ones")
         if not _is_provisioned(cluster, shard):
             check_new_shard(cluster[shard], cluster[cluster.map.home])
-        references = [identifier("public", name) for name, table in cluster.map.schema.tables.items() if table.reference]
+        references = [Relation(name) for name, table in cluster.map.schema.tables.items() if table.reference]
         check_rows_are_valid(cluster[cluster.map.home], references)
     shards = {*cluster.map.owners, shard}
     if len(shards) > len(cluster.map.owners):
@@ -172,15 +172,15 @@ def _uninstall(cluster: Cluster, server: Server) -> None:
     stored = server.stored_map()
     if stored is None or server.name in cluster.map.shards:
         return
-    if server.run("SELECT 1 FROM pg_tables WHERE schemaname = 'pilotfish_data'") or server.name == stored.home:
+    if server.run(t"SELECT 1 FROM pg_tables WHERE schemaname = 'pilotfish_data'") or server.name == stored.home:
         raise AdminError(f"shard {server.name} is not in the map but holds data; check that the other shards are current")
 
     def drop() -> None:
-        server.run(f"DROP SCHEMA IF EXISTS {', '.join(INTERNAL_SCHEMAS)} CASCADE")
-        kinds = {"v": "VIEW", "m": "MATERIALIZED VIEW", "f": "FOREIGN TABLE"}
-        for schema, name, kind in server.run(f"SELECT nspname, relname, relkind FROM {USER_RELATIONS}"):
+        server.run(t"DROP SCHEMA IF EXISTS {identifiers(INTERNAL_SCHEMAS):q} CASCADE")
+        kinds = {"v": t"VIEW", "m": t"MATERIALIZED VIEW", "f": t"FOREIGN TABLE"}
+        for schema, name, kind in server.run(t"SELECT nspname, relname, relkind FROM {USER_RELATIONS:q}"):
             if name in stored.schema.tables or name in stored.schema.relations:
-                server.run(f"DROP {kinds.get(kind, 'TABLE')} IF EXISTS {identifier(schema, name)} CASCADE")
+                server.run(t"DROP {kinds.get(kind, t'TABLE'):q} IF EXISTS {schema:i}.{name:i} CASCADE")
 
     with_short_locks([server], drop)
 

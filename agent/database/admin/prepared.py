@@ -9,11 +9,8 @@ import psycopg
 
 from agent.database.admin.cluster import AdminError, Cluster, Server
 from agent.database.sql import two_phase
-from agent.database.sql.quoting import identifier, literal
 
-_FINISHING_ROLE: Final = """SELECT CASE WHEN current_setting('is_superuser')::bool THEN session_user
-    WHEN pg_has_role(owner, 'SET') THEN owner END FROM pg_prepared_xacts WHERE gid = %s"""
-_UNREACHABLE_ROLES: Final = """SELECT DISTINCT owner FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^pilotfish:'
+_UNREACHABLE_ROLES: Final = t"""SELECT DISTINCT owner FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^pilotfish:'
     AND prepared < now() - interval '5 seconds' AND NOT pg_has_role(owner, 'SET')"""
 
 
@@ -34,14 +31,16 @@ def finish_all(cluster: Cluster, age_s: float = 0) -> None:
 
 def _finish(server: Server, name: str, committed: bool) -> None:
     """Only its own role or a superuser can finish a transaction. Without that role, leave it to a router that has its login."""
-    role = server.value(_FINISHING_ROLE, name)
+    query = t"""SELECT CASE WHEN current_setting('is_superuser')::bool THEN session_user
+        WHEN pg_has_role(owner, 'SET') THEN owner END FROM pg_prepared_xacts WHERE gid = {name}"""
+    role = server.value(query)
     if role is None:
         return
-    server.run(f"SET ROLE {identifier(role)}")
+    server.run(t"SET ROLE {role:i}")
     try:
         server.run(two_phase.finish_sql(name, committed))
     finally:
-        server.run("RESET ROLE")
+        server.run(t"RESET ROLE")
 
 
 def unreachable_roles(server: Server) -> list[str]:
@@ -65,17 +64,18 @@ def atomic(cluster: Cluster) -> Iterator[None]:
     """One transaction on all shards, which the home shard decides."""
     home, *others = servers = cluster.servers()
     for server in others:
-        if server.value("SHOW max_prepared_transactions") == "0":
+        if server.value(t"SHOW max_prepared_transactions") == "0":
             raise two_phase.needs_prepared_transactions(server.name)
     decision = secrets.token_hex(16)
     try:
         for server in servers:
-            server.run("BEGIN; SET LOCAL lock_timeout = '60s'")
+            server.run(t"BEGIN; SET LOCAL lock_timeout = '60s'")
         yield
-        home.run("SELECT pilotfish.decide(%s)", decision)
+        home.run(t"SELECT pilotfish.decide({decision})")
         for server in others:
-            server.run(f"PREPARE TRANSACTION {literal(two_phase.prepared_name(cluster.map.id, home.name, decision, server.name))}")
-        home.run("COMMIT")
+            name = two_phase.prepared_name(cluster.map.id, home.name, decision, server.name)
+            server.run(t"PREPARE TRANSACTION {name:l}")
+        home.run(t"COMMIT")
     finally:
         for server in servers:
             with suppress(psycopg.Error):

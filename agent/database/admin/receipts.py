@@ -18,8 +18,7 @@ from agent.database.sql import two_phase
 
 _KEPT_FOR: Final = "5 minutes"
 _LISTED_MAX: Final = 20
-_RESTARTED: Final = "SELECT compared_server_start IS DISTINCT FROM pg_postmaster_start_time() FROM pilotfish.receipt_state"
-_RECORD: Final = "INSERT INTO pilotfish.partial_transactions VALUES (%s, %s, %s) ON CONFLICT DO NOTHING"
+_RESTARTED: Final = t"SELECT compared_server_start IS DISTINCT FROM pg_postmaster_start_time() FROM pilotfish.receipt_state"
 
 
 class _Receipt(NamedTuple):
@@ -35,16 +34,16 @@ def check(cluster: Cluster, always: bool = False) -> None:
     if always or any(server.value(_RESTARTED) for server in servers):
         _compare(cluster)
         for server in servers:
-            server.run("UPDATE pilotfish.receipt_state SET compared_server_start = pg_postmaster_start_time()")
+            server.run(t"UPDATE pilotfish.receipt_state SET compared_server_start = pg_postmaster_start_time()")
     for server in servers:
-        server.run("SELECT pilotfish.prune_receipts(%s)", _KEPT_FOR)
+        server.run(t"SELECT pilotfish.prune_receipts({_KEPT_FOR})")
 
 
 def _compare(cluster: Cluster) -> None:
     receipts: dict[str, _Receipt] = {}
     present: dict[str, set[str]] = {}
     for server in cluster.servers():
-        rows = server.run("SELECT id, shards, decided_at FROM pilotfish.receipts")
+        rows = server.run(t"SELECT id, shards, decided_at FROM pilotfish.receipts")
         receipts.update((decision, _Receipt(shards, decided_at)) for decision, shards, decided_at in rows)
         present[server.name] = {decision for decision, _, _ in rows}
 
@@ -55,14 +54,15 @@ def _compare(cluster: Cluster) -> None:
         for decision in _lost(cluster, server, absent):
             lost_on.setdefault(decision, []).append(server.name)
     for decision, shards in lost_on.items():
-        cluster[cluster.map.home].run(_RECORD, decision, receipts[decision].decided_at, shards)
+        finding = t"{decision}, {receipts[decision].decided_at}, {shards}"
+        cluster[cluster.map.home].run(t"INSERT INTO pilotfish.partial_transactions VALUES ({finding:q}) ON CONFLICT DO NOTHING")
 
 
 def _lost(cluster: Cluster, server: Server, absent: dict[str, _Receipt]) -> list[str]:
     """Those that the shard has neither prepared, committed nor pruned. A part passes these states in the order in which they are read."""
     still_prepared = {two_phase.parse_name(name).decision for name in prepared.in_doubt(cluster, server)}
-    committed = set(server.column("SELECT id FROM pilotfish.receipts WHERE id = ANY (%s)", list(absent)))
-    pruned_before = server.value("SELECT pruned_before FROM pilotfish.receipt_state")
+    committed = set(server.column(t"SELECT id FROM pilotfish.receipts WHERE id = ANY ({list(absent)})"))
+    pruned_before = server.value(t"SELECT pruned_before FROM pilotfish.receipt_state")
     missing = absent.keys() - still_prepared - committed
     return [decision for decision in missing if absent[decision].decided_at >= pruned_before]
 
@@ -72,11 +72,11 @@ def findings(cluster: Cluster) -> tuple[int, list[PartialTransaction]]:
     if not has_receipts(cluster.map.schema) or cluster.map.home not in cluster.stored:
         return 0, []
     home = cluster[cluster.map.home]
-    open_findings = "pilotfish.partial_transactions WHERE NOT dismissed"
-    earliest = home.run(f"SELECT decided_at, lost_on FROM {open_findings} ORDER BY decided_at LIMIT {_LISTED_MAX}")
+    open_findings = t"pilotfish.partial_transactions WHERE NOT dismissed"
+    earliest = home.run(t"SELECT decided_at, lost_on FROM {open_findings:q} ORDER BY decided_at LIMIT {_LISTED_MAX}")
     listed = [PartialTransaction(decided_at.isoformat(timespec="milliseconds"), shards) for decided_at, shards in earliest]
-    return home.value(f"SELECT count(*) FROM {open_findings}"), listed
+    return home.value(t"SELECT count(*) FROM {open_findings:q}"), listed
 
 
 def dismiss(cluster: Cluster) -> None:
-    cluster[cluster.map.home].run("UPDATE pilotfish.partial_transactions SET dismissed = true WHERE NOT dismissed")
+    cluster[cluster.map.home].run(t"UPDATE pilotfish.partial_transactions SET dismissed = true WHERE NOT dismissed")

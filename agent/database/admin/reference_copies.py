@@ -1,15 +1,11 @@
 """Compares the copies of reference tables with the home shard's, and overwrites those that differ."""
 
 from functools import partial
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from agent.database.admin import triggers
-from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
-from agent.database.sql.quoting import identifier
-
-_FOREIGN_KEYS: Final = """SELECT conname, conrelid::regclass::text, pilotfish.column_names(conrelid, conkey),
-    pilotfish.column_names(confrelid, confkey) FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND convalidated
-    AND confrelid = %s::regclass AND conrelid IN (SELECT relid FROM pilotfish.distributed() WHERE key <> '')"""
+from agent.database.admin.cluster import AdminError, Cluster, Relation, Server, with_short_locks
+from agent.database.sql.quoting import identifiers, joined, verbatim
 
 
 class Difference(NamedTuple):
@@ -29,11 +25,11 @@ def compare(cluster: Cluster) -> list[Difference]:
 
 
 def _compare_table(cluster: Cluster, name: str) -> list[Difference]:
-    relation = identifier("public", name)
+    relation = Relation(name)
     table = cluster.map.schema.tables[name]
     home, *others = cluster.servers()
     for server in (home, *others):
-        server.run(f"LOCK {relation} IN SHARE MODE")  # also waits for prepared transactions
+        server.run(t"LOCK {relation:i} IN SHARE MODE")  # also waits for prepared transactions
     home_rows, home_sum = home.checksum(relation, table)
     differences = []
     for server in others:
@@ -53,9 +49,9 @@ def repair(cluster: Cluster, differences: list[Difference]) -> None:
 
 def _overwrite(cluster: Cluster, server: Server, names: list[str]) -> None:
     home = cluster[cluster.map.home]
-    relations = ", ".join(identifier("public", name) for name in names)
-    home.run(f"LOCK {relations} IN SHARE MODE")
-    server.run(f"LOCK {relations} IN EXCLUSIVE MODE")  # checks of foreign keys wait, and reads do not
+    relations = identifiers(map(Relation, names))
+    home.run(t"LOCK {relations:q} IN SHARE MODE")
+    server.run(t"LOCK {relations:q} IN EXCLUSIVE MODE")  # checks of foreign keys wait, and reads do not
     copy_tables(cluster, server, names)
     for name in names:
         _check_foreign_keys(server, name)
@@ -64,11 +60,11 @@ def _overwrite(cluster: Cluster, server: Server, names: list[str]) -> None:
 def copy_tables(cluster: Cluster, server: Server, names: list[str]) -> None:
     """Give a shard the home shard's rows of these tables, in the caller's transaction."""
     home = cluster[cluster.map.home]
-    relations = {name: identifier("public", name) for name in names}
+    relations = {name: Relation(name) for name in names}
     with triggers.suspended(server, relations.values()):
         for name, relation in relations.items():
             table = cluster.map.schema.tables[name]
-            server.run(f"DELETE FROM {relation}")
+            server.run(t"DELETE FROM {relation:i}")
             server.copy_from(home, name, table)
             if server.checksum(relation, table) != home.checksum(relation, table):
                 raise AdminError(f"reference table {name} changed while shard {server.name} copied it")
@@ -76,13 +72,16 @@ def copy_tables(cluster: Cluster, server: Server, names: list[str]) -> None:
 
 def _check_foreign_keys(server: Server, name: str) -> None:
     """Refuse to remove a row that only this copy has while sharded rows refer to it."""
-    relation = identifier("public", name)
-    for constraint, source, columns, targets in server.run(_FOREIGN_KEYS, relation):
-        referring = ", ".join(identifier("s", column) for column in columns)
-        referred = ", ".join(identifier("t", column) for column in targets)
+    relation = Relation(name)
+    foreign_keys = t"""SELECT conname, conrelid::regclass::text, pilotfish.column_names(conrelid, conkey),
+        pilotfish.column_names(confrelid, confkey) FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND convalidated
+        AND confrelid = {str(relation)}::regclass AND conrelid IN (SELECT relid FROM pilotfish.distributed() WHERE key <> '')"""
+    for constraint, source, columns, targets in server.run(foreign_keys):
+        referring = joined(t"s.{column:i}" for column in columns)
+        referred = joined(t"t.{column:i}" for column in targets)
         orphan = server.value(
-            f"SELECT ROW({referring})::text FROM {source} s WHERE ROW({referring}) IS NOT NULL "
-            f"AND NOT EXISTS (SELECT FROM {relation} t WHERE ({referred}) = ({referring})) LIMIT 1"
+            t"SELECT ROW({referring:q})::text FROM {verbatim(source):q} s WHERE ROW({referring:q}) IS NOT NULL "
+            t"AND NOT EXISTS (SELECT FROM {relation:i} t WHERE ({referred:q}) = ({referring:q})) LIMIT 1"
         )
         if orphan is not None:
             raise AdminError(

@@ -8,18 +8,18 @@ import msgspec
 from agent.database.admin import layout, migrations
 from agent.database.admin.cluster import AdminError, Cluster, Server, with_short_locks
 from agent.database.admin.installation import install
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import render, verbatim
 from agent.database.sql.reference_tables import synchronize
 from agent.database.sql.schema_change import UPDATE_GUARDS, Step
 
 # Inside a SECURITY DEFINER function, a statement cannot return to the administrator's role.
-_AS_ROLE: Final = "CREATE FUNCTION pg_temp.replay(text) RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'"
+_AS_ROLE: Final = t"CREATE FUNCTION pg_temp.replay(text) RETURNS void SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'"
 
 
 def log_after(cluster: Cluster, version: int) -> tuple[list[tuple[Any, ...]], list[Step]]:
     """The log's rows after a version of the schema, and their steps."""
     latest = max(cluster.stored, key=lambda name: cluster.stored[name].schema.version)
-    log = cluster[latest].run("SELECT number, digest, document FROM pilotfish.migrations WHERE number > %s ORDER BY number", version)
+    log = cluster[latest].run(t"SELECT number, digest, document FROM pilotfish.migrations WHERE number > {version} ORDER BY number")
     steps: list[Step] = []
     for _, _, document in log:
         steps += msgspec.json.decode(document, type=list[Step])
@@ -28,20 +28,20 @@ def log_after(cluster: Cluster, version: int) -> tuple[list[tuple[Any, ...]], li
 
 def run_steps(cluster: Cluster, server: Server, steps: Sequence[Step], with_rows: bool) -> None:
     """Run logged steps, each with its own role and search path."""
-    server.run(f"SET LOCAL check_function_bodies = off; SET LOCAL pilotfish.unguarded = 'all'; {_AS_ROLE}")
+    server.run(t"SET LOCAL check_function_bodies = off; SET LOCAL pilotfish.unguarded = 'all'; {_AS_ROLE:q}")
     for step in steps:
         if step.synchronizes and with_rows:
             cluster.run(synchronize(step.synchronizes, cluster.map.home, [server.name]))
         if not step.sql or step.kind == "home data" or (step.kind == "data" and not with_rows):
             continue
-        sql = f"SELECT pilotfish.attempt({literal(step.sql)})" if step.optional else step.sql
+        sql = t"SELECT pilotfish.attempt({step.sql})" if step.optional else verbatim(step.sql)
         if step.role:
-            server.run(f"ALTER FUNCTION pg_temp.replay OWNER TO {identifier(step.role)}")
-            server.run("SELECT set_config('search_path', %s, true)", step.search_path)
-            sql = f"SELECT pg_temp.replay({literal(sql)})"
+            server.run(t"ALTER FUNCTION pg_temp.replay OWNER TO {step.role:i}")
+            server.run(t"SELECT set_config('search_path', {step.search_path}, true)")
+            sql = t"SELECT pg_temp.replay({render(sql)})"
         server.run(sql)
-        server.run("SET LOCAL search_path = public")
-    server.run("DROP FUNCTION pg_temp.replay; SET CONSTRAINTS ALL IMMEDIATE")
+        server.run(t"SET LOCAL search_path = public")
+    server.run(t"DROP FUNCTION pg_temp.replay; SET CONSTRAINTS ALL IMMEDIATE")
     server.run(UPDATE_GUARDS)
 
 

@@ -27,9 +27,9 @@ def read_status(cluster: Cluster) -> DatabaseStatus:
     reports: dict[str, str] = {}
     for name in cluster.stored.keys() & shard_map.shards.keys():
         with suppress(psycopg.OperationalError):
-            cluster[name].run("DELETE FROM pilotfish.load WHERE reported_at < now() - interval '30 seconds'")
-            reports.update(cluster[name].run("SELECT router, document FROM pilotfish.load"))
-            sizes[name] = cluster[name].value("SELECT pg_database_size(current_database())")
+            cluster[name].run(t"DELETE FROM pilotfish.load WHERE reported_at < now() - interval '30 seconds'")
+            reports.update(cluster[name].run(t"SELECT router, document FROM pilotfish.load"))
+            sizes[name] = cluster[name].value(t"SELECT pg_database_size(current_database())")
     all_up = len(sizes) == len(shard_map.shards)
     if all_up:
         receipts.check(cluster)

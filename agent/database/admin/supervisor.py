@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from agent.core.backoff import Backoff
 from agent.database.admin import operations, prepared
-from agent.database.admin.cluster import FAILURES, LOCK_HOLDERS, OPERATOR_LOCK, Busy, Cluster
+from agent.database.admin.cluster import FAILURES, OPERATOR_LOCK, Busy, Cluster, lock_holders
 from agent.database.admin.status import read_status
 from agent.database.config import DatabaseConfig
 from agent.database.messages import DatabaseStatus
@@ -76,7 +76,7 @@ class Supervisor:
             has_work = outdated or status.unfinished or self._may_rebalance(cluster, status)
             if not has_work or not all(shard.up for shard in status.shards):
                 return status, False
-            operators = cluster[cluster.map.home].run(f"SELECT 1 FROM {LOCK_HOLDERS}", OPERATOR_LOCK)
+            operators = cluster[cluster.map.home].run(t"SELECT 1 FROM {lock_holders(OPERATOR_LOCK):q}")
             return status, not operators
 
     def _may_rebalance(self, cluster: Cluster, status: DatabaseStatus) -> bool:

@@ -1,6 +1,7 @@
 """Procedures that talk to several shards are generators of calls, so that the router and the commands can share them."""
 
 from collections.abc import Generator, Iterator
+from string.templatelib import Template
 from typing import NamedTuple
 
 
@@ -8,7 +9,7 @@ class Call(NamedTuple):
     """One statement. The driver sends back its first value as text, or raises the server's error itself."""
 
     shard: str
-    sql: str
+    sql: Template
     is_clients: bool = False
     """The client gets its notices and its command tag."""
 

@@ -1,22 +1,24 @@
 """Splits CREATE INDEX CONCURRENTLY on a sharded table into one build per partition."""
 
 import secrets
+from string.templatelib import Template
 
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifier, render
 from agent.database.sql.shard_map import DATA_SCHEMA, ShardMap, partition_name
 from agent.database.sql.syntax import deparse, names, parse
 
 
-def table_query(sql: bytes) -> str:
+def table_query(sql: bytes) -> Template:
     """A query for the name of the table that CREATE INDEX or DROP INDEX concerns, if it is in the schema public."""
     node = parse(sql).stmts[0].stmt
     if node.HasField("index_stmt"):
         relation = node.index_stmt.relation
-        table = f"pg_catalog.to_regclass({literal(identifier(*filter(None, (relation.schemaname, relation.relname))))})"
+        name = identifier(*filter(None, (relation.schemaname, relation.relname)))
+        table = t"pg_catalog.to_regclass({name})"
     else:
-        index = literal(identifier(*names(node.drop_stmt.objects[0].list.items)))
-        table = f"(SELECT indrelid FROM pg_catalog.pg_index WHERE indexrelid = pg_catalog.to_regclass({index}))"
-    return f"SELECT relname FROM pg_catalog.pg_class WHERE oid = {table} AND relnamespace = pg_catalog.to_regnamespace('public')"
+        index = identifier(*names(node.drop_stmt.objects[0].list.items))
+        table = t"(SELECT indrelid FROM pg_catalog.pg_index WHERE indexrelid = pg_catalog.to_regclass({index}))"
+    return t"SELECT relname FROM pg_catalog.pg_class WHERE oid = {table:q} AND relnamespace = pg_catalog.to_regnamespace('public')"
 
 
 def partition_builds(sql: bytes, table: str, shard_map: ShardMap) -> list[tuple[str, bytes, bytes]]:
@@ -31,6 +33,6 @@ def partition_builds(sql: bytes, table: str, shard_map: ShardMap) -> list[tuple[
         index.relation.schemaname = DATA_SCHEMA
         index.relation.relname = partition_name(table, bucket)
         index.idxname = f"new_{stem}${bucket}"
-        drop = f"DROP INDEX IF EXISTS {identifier(DATA_SCHEMA, index.idxname)}"
+        drop = render(t"DROP INDEX IF EXISTS {DATA_SCHEMA:i}.{index.idxname:i}")
         builds.append((shard, drop.encode(), deparse(tree)))
     return builds

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable, MutableSequence
 from dataclasses import dataclass, field
 from itertools import takewhile
+from string.templatelib import Template
 from typing import Final
 
 from postgast import pg_query_pb2 as pg
@@ -12,7 +13,7 @@ from agent.database.sql.analysis import Analysis
 from agent.database.sql.create_as import as_create_table
 from agent.database.sql.effects import code_of, words_of
 from agent.database.sql.errors import UNSUPPORTED, SqlError, unsupported
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifier, render, text_array
 from agent.database.sql.rewrite import complete_primary_keys
 from agent.database.sql.routine_body import alter_table_spans
 from agent.database.sql.shard_map import Schema, Table, partition_stem
@@ -47,7 +48,7 @@ class Ddl:
     optional: bool
     """It concerns unsharded relations only, so it may fail on the other shards."""
     mentioned: set[str]
-    then: list[str] = field(default_factory=list)
+    then: list[Template] = field(default_factory=list)
     """To run on every shard, once new tables have been sharded."""
 
 
@@ -92,7 +93,7 @@ def _adapt_block(block: pg.DoStmt, schema: Schema) -> None:
             continue
         inner = adapt(code[start:end], schema)
         if inner.then:
-            calls = ["PERFORM" + call.removeprefix("SELECT") for call in inner.then]
+            calls = ["PERFORM" + render(call).removeprefix("SELECT") for call in inner.then]
             code = code[:start] + "; ".join(filter(None, [inner.home_sql, *calls])).encode() + code[end:]
     options["as"].sval = code.decode()
 
@@ -144,19 +145,19 @@ def partitioning_hint(error: SqlError) -> str:
     return ""
 
 
-def existence_query(node: pg.Node) -> str:
+def existence_query(node: pg.Node) -> Template | None:
     """For CREATE ... IF NOT EXISTS, a query that returns a row if the statement has nothing to do."""
     if node.create_stmt.if_not_exists or node.index_stmt.if_not_exists:
         relation = node.create_stmt.relation if node.HasField("create_stmt") else node.index_stmt.relation
-        schema = literal(relation.schemaname) if relation.schemaname else "pg_catalog.current_schema()"
-        name = literal(node.index_stmt.idxname or relation.relname)
-        namespace = f"(SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = {schema})"
-        return f"SELECT 1 FROM pg_catalog.pg_class WHERE relname = {name} AND relnamespace = {namespace}"
+        schema = t"{relation.schemaname}" if relation.schemaname else t"pg_catalog.current_schema()"
+        name = node.index_stmt.idxname or relation.relname
+        namespace = t"(SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = {schema:q})"
+        return t"SELECT 1 FROM pg_catalog.pg_class WHERE relname = {name} AND relnamespace = {namespace:q}"
     if node.create_extension_stmt.if_not_exists:
-        return f"SELECT 1 FROM pg_catalog.pg_extension WHERE extname = {literal(node.create_extension_stmt.extname)}"
+        return t"SELECT 1 FROM pg_catalog.pg_extension WHERE extname = {node.create_extension_stmt.extname}"
     if node.create_schema_stmt.if_not_exists:
-        return f"SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = {literal(node.create_schema_stmt.schemaname)}"
-    return ""
+        return t"SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = {node.create_schema_stmt.schemaname}"
+    return None
 
 
 def with_partitions(sql: bytes, schema: Schema) -> bytes:
@@ -184,15 +185,11 @@ def _table(relation: pg.RangeVar, schema: Schema) -> Table:
 
 
 def _quoted(relation: pg.RangeVar) -> str:
-    return literal(identifier(*filter(None, (relation.schemaname, relation.relname))))
+    return identifier(*filter(None, (relation.schemaname, relation.relname)))
 
 
-def text_array(items: list[str]) -> str:
-    return f"ARRAY[{', '.join(map(literal, items))}]::pg_catalog.text[]"
-
-
-def register_sql(name: str, key: str) -> str:
-    return f"SELECT pilotfish.register({literal(name)}, {literal(key)}, {literal(partition_stem(name))})"
+def register_sql(name: str, key: str) -> Template:
+    return t"SELECT pilotfish.register({name}, {key}, {partition_stem(name)})"
 
 
 def _follow_rename(node: pg.Node, schema: Schema, ddl: Ddl) -> None:
@@ -237,23 +234,22 @@ def _timing(constraint: pg.Constraint) -> list[str]:
     return options
 
 
-def _add_primary_key_sql(relation: pg.RangeVar, constraint: pg.Constraint) -> str:
+def _add_primary_key_sql(relation: pg.RangeVar, constraint: pg.Constraint) -> Template:
     options = [f"INCLUDE {_column_list(constraint.including)}"] if constraint.including else []
     options += _timing(constraint)
-    arguments = (_quoted(relation), literal(constraint.conname), text_array(names(constraint.keys)), literal(" ".join(options)))
-    return f"SELECT pilotfish.add_primary_key({', '.join(arguments)})"
+    columns = text_array(names(constraint.keys))
+    return t"SELECT pilotfish.add_primary_key({_quoted(relation)}, {constraint.conname}, {columns:q}, {' '.join(options)})"
 
 
-def _add_foreign_key_sql(relation: pg.RangeVar, constraint: pg.Constraint, columns: list[str], attributes: str) -> str:
+def _add_foreign_key_sql(relation: pg.RangeVar, constraint: pg.Constraint, columns: list[str], attributes: str) -> Template:
     actions = (("UPDATE", constraint.fk_upd_action), ("DELETE", constraint.fk_del_action))
     options = [f"ON {event} {_ACTIONS[action]}" for event, action in actions if action in _ACTIONS]
     if constraint.fk_del_set_cols:
         options.append(_column_list(constraint.fk_del_set_cols))
     options += [*_timing(constraint), attributes]
-    source = (_quoted(relation), literal(constraint.conname), text_array(columns))
-    target = (_quoted(constraint.pktable), text_array(names(constraint.pk_attrs)))
-    arguments = (*source, *target, literal(" ".join(options)))
-    return f"SELECT pilotfish.add_foreign_key({', '.join(arguments)})"
+    source = t"{_quoted(relation)}, {constraint.conname}, {text_array(columns):q}"
+    target = t"{_quoted(constraint.pktable)}, {text_array(names(constraint.pk_attrs)):q}"
+    return t"SELECT pilotfish.add_foreign_key({source:q}, {target:q}, {' '.join(options)})"
 
 
 def _extract_foreign_keys(relation: pg.RangeVar, elements: MutableSequence[pg.Node], schema: Schema, ddl: Ddl) -> None:

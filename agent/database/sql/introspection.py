@@ -5,11 +5,11 @@ from typing import Final
 from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.analysis import Analysis
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifier, literals, render
 from agent.database.sql.shard_map import INTERNAL_SCHEMAS, Schema
 from agent.database.sql.syntax import deparse, find, kind_of, names, parse, select
 
-_NAMES: Final = f"({', '.join(map(literal, INTERNAL_SCHEMAS))})"
+_NAMES: Final = render(t"({literals(INTERNAL_SCHEMAS):q})")
 _SCHEMAS: Final = f"(SELECT oid FROM pg_catalog.pg_namespace WHERE nspname IN {_NAMES})"
 _RELATIONS: Final = f"(SELECT oid FROM pg_catalog.pg_class WHERE relnamespace IN {_SCHEMAS})"
 _SHARDED: Final = "(SELECT relid FROM pilotfish.distributed() WHERE key <> '')"
@@ -133,7 +133,7 @@ def hide_internals(sql: bytes, schema: Schema) -> bytes:
     for use in analysis.uses:
         if reads_sequence and use.node.relname in schema.sequences:
             name = identifier(*filter(None, (use.node.schemaname, use.node.relname)))
-            queries[use.node.location] = f"SELECT * FROM pilotfish.pg_get_sequence_data({literal(name)})"
+            queries[use.node.location] = render(t"SELECT * FROM pilotfish.pg_get_sequence_data({name})")
     calls = []
     if schema.distributed:
         calls = [call for call in analysis.calls if names(call.funcname)[-1] in _FUNCTIONS]

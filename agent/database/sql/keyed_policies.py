@@ -12,9 +12,9 @@ from agent.database.sql.quoting import identifier
 from agent.database.sql.shard_map import Schema
 from agent.database.sql.syntax import add_condition, expression, find, names, parse
 
-_CONDITIONS: Final = """SELECT coalesce(pg_catalog.json_agg(ARRAY[name, pg_catalog.pg_get_expr(condition, relid)]), '[]')
+_CONDITIONS: Final = t"""SELECT coalesce(pg_catalog.json_agg(ARRAY[name, pg_catalog.pg_get_expr(condition, relid)]), '[]')
     FROM pilotfish.distributed() JOIN pg_catalog.pg_policy ON polrelid = relid,
-    LATERAL (VALUES (polqual), (polwithcheck)) conditions (condition) WHERE key <> '' AND condition::text LIKE '%{SUBLINK%'"""
+    LATERAL (VALUES (polqual), (polwithcheck)) conditions (condition) WHERE key <> '' AND condition::text LIKE '%{{SUBLINK%'"""
 
 
 def tables_with_policies_beyond_key(schema: Schema, home: str) -> Procedure[set[str]]:

@@ -20,7 +20,6 @@ from agent.database.sql.analysis import Analysis
 from agent.database.sql.calls import Call, Procedure
 from agent.database.sql.errors import SqlError
 from agent.database.sql.hashing import INTEGER, KEY_TYPES, TEXT, UUID
-from agent.database.sql.quoting import literal
 from agent.database.sql.reference_locks import reference_locks
 from agent.database.sql.routine_body import Name, RoutineBody, read_body
 from agent.database.sql.shard_map import KeyedRoutine, Schema, Table
@@ -57,7 +56,7 @@ def find_keyed_routines(schema: Schema, home: str) -> Procedure[dict[str, KeyedR
     mentioning = [name for name, usage in schema.routines.items() if schema.sharded_among(usage.relations)]
     if not mentioning:
         return {}
-    document = yield Call(home, f"SELECT pilotfish.routine_sources({literal(msgspec.json.encode(mentioning).decode())})")
+    document = yield Call(home, t"SELECT pilotfish.routine_sources({msgspec.json.encode(mentioning).decode()})")
     return prove_routines(document, schema)
 
 

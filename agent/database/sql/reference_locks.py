@@ -12,7 +12,7 @@ from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.analysis import Analysis
 from agent.database.sql.errors import unsupported
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import identifier, identifiers, joined, literals, render, verbatim
 from agent.database.sql.scatter import calls_unstable
 from agent.database.sql.shard_map import Schema
 from agent.database.sql.syntax import expression, find, parse, statement_sql
@@ -34,10 +34,11 @@ class ReferenceLock:
 
     def sql(self, keys: Sequence[Sequence[bytes]]) -> bytes:
         """The statement that locks the rows with these primary keys."""
-        columns = ", ".join(map(identifier, self.primary_key))
-        tuples = [", ".join(literal(value.decode()) for value in key) for key in keys]
-        rows = ", ".join(f"({values})" for values in tuples)
-        return f"SELECT FROM {identifier('public', self.table)} WHERE ({columns}) IN ({rows}) ORDER BY {columns} {self.clause}".encode()
+        columns = identifiers(self.primary_key)
+        tuples = [literals(value.decode() for value in key) for key in keys]
+        rows = joined(t"({values:q})" for values in tuples)
+        query = t'SELECT FROM "public".{self.table:i} WHERE ({columns:q}) IN ({rows:q}) ORDER BY {columns:q} {verbatim(self.clause):q}'
+        return render(query).encode()
 
 
 def reference_locks(node: pg.Node, analysis: Analysis, schema: Schema) -> list[ReferenceLock]:

@@ -11,6 +11,7 @@ repairs any other.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
+from string.templatelib import Template
 from typing import Final, Literal
 
 import msgspec
@@ -19,21 +20,21 @@ from msgspec.structs import replace
 from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.calls import Call, Procedure, run_once
-from agent.database.sql.ddl import Ddl, adapt, isolated_tables, register_sql, text_array
+from agent.database.sql.ddl import Ddl, adapt, isolated_tables, register_sql
 from agent.database.sql.effects import code_of, words_of
 from agent.database.sql.errors import unsupported
 from agent.database.sql.keyed_routines import find_keyed_routines
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import literals, render, text_array, verbatim
 from agent.database.sql.reference_tables import synchronize
 from agent.database.sql.schema_rules import check_identical, check_identical_routines, check_schema
 from agent.database.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, Usage, partition_stem
 from agent.database.sql.syntax import kind_of, parse
 
-SETTLE: Final = "SELECT pilotfish.settle()"
-UPDATE_GUARDS: Final = "SELECT pilotfish.update_guards()"
+SETTLE: Final = t"SELECT pilotfish.settle()"
+UPDATE_GUARDS: Final = t"SELECT pilotfish.update_guards()"
 _ADDS_ROWS: Final = ("insert", "merge", "copy")
-_CONTEXT: Final = "SELECT pg_catalog.json_build_array(current_user, pg_catalog.current_setting('search_path'))"
-_REFERENCED: Final = """WITH RECURSIVE links AS (
+_CONTEXT: Final = t"SELECT pg_catalog.json_build_array(current_user, pg_catalog.current_setting('search_path'))"
+_REFERENCED: Final = t"""WITH RECURSIVE links AS (
     SELECT conrelid, confrelid FROM pg_catalog.pg_constraint JOIN pg_catalog.pg_class target ON target.oid = confrelid
     WHERE contype = 'f' AND relkind = 'r' AND relnamespace = pg_catalog.to_regnamespace('public')
     AND confrelid NOT IN (SELECT relid FROM pilotfish.distributed())
@@ -57,7 +58,7 @@ class Step(Struct, frozen=True):
 
 
 def read_schema(shard: str, version: int) -> Procedure[Schema]:
-    return msgspec.json.decode((yield Call(shard, f"SELECT pilotfish.schema_document({version})")) or b"{}", type=Schema)
+    return msgspec.json.decode((yield Call(shard, t"SELECT pilotfish.schema_document({version})")) or b"{}", type=Schema)
 
 
 class SchemaChange:
@@ -84,8 +85,8 @@ class SchemaChange:
         role, search_path = msgspec.json.decode((yield Call(self._home, _CONTEXT)) or b"", type=tuple[str, str])
         self._context = Step("", role=role, search_path=search_path)
 
-    def log(self, sql: str, **details: object) -> None:
-        self.steps.append(replace(self._context, sql=sql, **details))
+    def log(self, sql: Template, **details: object) -> None:
+        self.steps.append(replace(self._context, sql=render(sql), **details))
 
     def apply(self, sql: bytes, on_home: bool = True) -> Procedure[None]:
         """Run one statement on all shards. `on_home` is false if the home shard has already run it."""
@@ -98,12 +99,12 @@ class SchemaChange:
         yield from self.begin_statement()
         yield from self._guard_unused_copies(guarded=False)
         if is_block and before.keyed_routines:  # their cached plans would not meet the guards again
-            yield from self._unlogged("DISCARD PLANS")
+            yield from self._unlogged(t"DISCARD PLANS")
         if ddl.home_sql:
             yield from self._run(ddl, on_home)
         self.isolated_tables = yield from self._reread_isolated_tables(node, words)
         if is_block and not (self.isolated_tables and words.isdisjoint(_ADDS_ROWS)):
-            yield from self._everywhere("SELECT pilotfish.discard_stray_rows()")
+            yield from self._everywhere(t"SELECT pilotfish.discard_stray_rows()")
         if self.isolated_tables:
             yield from self._guard_unused_copies(guarded=True)
             return
@@ -124,13 +125,13 @@ class SchemaChange:
 
     def _run(self, ddl: Ddl, on_home: bool) -> Procedure[None]:
         if on_home:
-            yield from self._run_on_home(Call(self._home, ddl.home_sql, is_clients=True))
+            yield from self._run_on_home(Call(self._home, verbatim(ddl.home_sql), is_clients=True))
         if ddl.mentioned:  # the other shards check a new foreign key against their own copy
             yield from self.copy_referenced_tables(only=self.map.schema.tables)
-        other_sql = f"SELECT pilotfish.attempt({literal(ddl.other_sql)})" if ddl.optional else ddl.other_sql
+        other_sql = t"SELECT pilotfish.attempt({ddl.other_sql})" if ddl.optional else verbatim(ddl.other_sql)
         for shard in self._others:
             yield Call(shard, other_sql)
-        self.log(ddl.other_sql, optional=ddl.optional)
+        self.log(verbatim(ddl.other_sql), optional=ddl.optional)
 
     def _reread_isolated_tables(self, node: pg.Node, words: set[str]) -> Procedure[set[str]]:
         """Reading the whole schema costs far more than most DDL. Returns the statement's own tables, if it was enough to read those."""
@@ -139,7 +140,7 @@ class SchemaChange:
         if not names or not words.isdisjoint(self._listed):
             return set()
         created = sorted(names - schema.tables.keys())
-        document = yield Call(self._home, f"SELECT pilotfish.changed_tables({text_array(sorted(names))}, {text_array(created)})")
+        document = yield Call(self._home, t"SELECT pilotfish.changed_tables({text_array(sorted(names)):q}, {text_array(created):q})")
         if document is None:
             return set()
         tables = msgspec.json.decode(document, type=dict[str, Table])
@@ -150,8 +151,9 @@ class SchemaChange:
     def _guard_unused_copies(self, *, guarded: bool) -> Procedure[None]:
         """DO blocks and event triggers also run on the shards whose unsharded tables are empty."""
         if self._listed or self.map.schema.distributed:
+            unguarded = "" if guarded else "unused"
             for shard in self._others:
-                yield Call(shard, f"SELECT pg_catalog.set_config('pilotfish.unguarded', '{'' if guarded else 'unused'}', true)")
+                yield Call(shard, t"SELECT pg_catalog.set_config('pilotfish.unguarded', {unguarded}, true)")
 
     def _synchronize_altered(self, names: Iterable[str], before: Schema, always: bool) -> Procedure[None]:
         """A new column of a reference table may have got other values on each shard."""
@@ -169,17 +171,17 @@ class SchemaChange:
         self.map = replace(self.map, schema=replace(schema, keyed_routines=keyed))
         yield from check_schema(self.map.schema, self._home)
 
-    def _unlogged(self, sql: str) -> Procedure[None]:
+    def _unlogged(self, sql: Template) -> Procedure[None]:
         for shard in (self._home, *self._others):
             yield Call(shard, sql)
 
-    def _everywhere(self, sql: str) -> Procedure[None]:
+    def _everywhere(self, sql: Template) -> Procedure[None]:
         yield from self._unlogged(sql)
         self.log(sql)
 
     def _synchronize(self, name: str) -> Procedure[None]:
         yield from synchronize(name, self._home, self._others)
-        self.log("", synchronizes=name)
+        self.log(t"", synchronizes=name)
 
     def _distribute_new_tables(self, before: Schema) -> Procedure[bool]:
         """A listed table is distributed as soon as it exists and has its key column."""
@@ -190,31 +192,30 @@ class SchemaChange:
             lacks_key = table is not None and bool(key) and key not in table.columns and not table.distributed
             if table is None or lacks_key:
                 waiting[name] = key
-        exist = f"SELECT 1 FROM pg_catalog.pg_class WHERE relname IN ({', '.join(map(literal, waiting))}) LIMIT 1"
+        exist = t"SELECT 1 FROM pg_catalog.pg_class WHERE relname IN ({literals(waiting):q}) LIMIT 1"
         now = before
         if waiting and (yield Call(self._home, exist)):
             now = yield from read_schema(self._home, 0)
         for name, key in waiting.items():
             if name not in now.tables or now.tables[name] == before.tables.get(name) or now.tables[name].distributed:
                 continue
-            relation = identifier("public", name)
             if not key:
                 yield from self.make_reference(name)
             elif key not in now.tables[name].columns:
                 self.notices.append(("WARNING", f"table {name} is not sharded until it has the column {key}"))
                 continue
-            elif (yield Call(self._home, f"SELECT 1 FROM {relation} LIMIT 1")):
+            elif (yield Call(self._home, t"SELECT 1 FROM public.{name:i} LIMIT 1")):
                 self.notices.append(("WARNING", f"table {name} has rows, so it is not sharded; run `pilotfish database distribute`"))
                 continue
             else:
-                floors = (yield Call(self._home, f"SELECT pilotfish.floors({literal(name)})")) or b"{}"
+                floors = (yield Call(self._home, t"SELECT pilotfish.floors({name})")) or b"{}"
                 yield from self._everywhere(shard_tables_sql([(name, key, floors)]))
             changed = True
         return changed
 
     def make_reference(self, name: str) -> Procedure[None]:
         yield from self._everywhere(register_sql(name, ""))
-        yield from self._everywhere(f"SELECT pilotfish.settle({literal(name)})")  # its trigger also locks out writers
+        yield from self._everywhere(t"SELECT pilotfish.settle({name})")  # its trigger also locks out writers
         yield from check_identical([self._home, *self._others], only=name)  # DDL may have failed on the unused copies
         yield from self._synchronize(name)
 
@@ -234,11 +235,11 @@ class SchemaChange:
                 yield from self.make_reference(name)
 
 
-def keyed_routines_sql(routines: Mapping[str, KeyedRoutine]) -> str:
-    return f"SELECT pilotfish.set_keyed_routines({literal(msgspec.json.encode(routines).decode())})"
+def keyed_routines_sql(routines: Mapping[str, KeyedRoutine]) -> Template:
+    return t"SELECT pilotfish.set_keyed_routines({msgspec.json.encode(routines).decode()})"
 
 
-def shard_tables_sql(tables: Sequence[tuple[str, str, bytes]]) -> str:
+def shard_tables_sql(tables: Sequence[tuple[str, str, bytes]]) -> Template:
     """For empty tables, each with its key and the result of pilotfish.floors."""
     entries = [(name, key, partition_stem(name), msgspec.Raw(floors)) for name, key, floors in tables]
-    return f"SELECT pilotfish.shard_tables({literal(msgspec.json.encode(entries).decode())})"
+    return t"SELECT pilotfish.shard_tables({msgspec.json.encode(entries).decode()})"

@@ -1,6 +1,7 @@
 """Refuses schemas on which sharding would give wrong results."""
 
 from collections.abc import Iterator
+from string.templatelib import Template
 from typing import Final
 
 import msgspec
@@ -9,10 +10,9 @@ from msgspec.structs import replace
 from agent.database.sql.calls import Call, Procedure
 from agent.database.sql.errors import unsupported
 from agent.database.sql.keyed_policies import tables_with_policies_beyond_key
-from agent.database.sql.quoting import literal
 from agent.database.sql.shard_map import Schema, Usage
 
-_CATALOG_PROBLEMS: Final = """WITH distributed AS MATERIALIZED (SELECT * FROM pilotfish.distributed())
+_CATALOG_PROBLEMS: Final = t"""WITH distributed AS MATERIALIZED (SELECT * FROM pilotfish.distributed())
 SELECT coalesce(pg_catalog.json_agg(problem), '[]') FROM (
     SELECT format('foreign key %s would span shards; match the shard keys, or make %s a reference table', conname, confrelid::regclass)
     FROM pg_catalog.pg_constraint LEFT JOIN distributed source ON source.relid = conrelid
@@ -35,17 +35,17 @@ SELECT coalesce(pg_catalog.json_agg(problem), '[]') FROM (
     FROM pg_catalog.pg_trigger
     WHERE tgname = '!pilotfish' AND tgparentid = 0 AND tgrelid NOT IN (SELECT relid FROM distributed)
 ) problems (problem)"""
-_FINGERPRINTS: Final = """SELECT coalesce(pg_catalog.json_object_agg(name, pg_catalog.md5(concat(
+_FINGERPRINTS: Final = t"""SELECT coalesce(pg_catalog.json_object_agg(name, pg_catalog.md5(concat(
     pilotfish.table_document(relid, key), relrowsecurity, relforcerowsecurity, ARRAY(
     SELECT indexrelid::regclass::text FROM pg_catalog.pg_index WHERE indrelid = relid
     UNION SELECT conname FROM pg_catalog.pg_constraint WHERE conrelid = relid AND conparentid = 0 AND contype <> 'n'
     UNION SELECT tgname FROM pg_catalog.pg_trigger WHERE tgrelid = relid AND NOT tgisinternal AND tgname <> '!pilotfish guard'
     UNION SELECT concat(polname, pg_catalog.pg_get_expr(polqual, relid), pg_catalog.pg_get_expr(polwithcheck, relid))
-        FROM pg_catalog.pg_policy WHERE polrelid = relid ORDER BY 1)))), '{}')
+        FROM pg_catalog.pg_policy WHERE polrelid = relid ORDER BY 1)))), '{{}}')
     FROM pilotfish.distributed() JOIN pg_catalog.pg_class c ON c.oid = relid"""
 # The other shards have their own version of a function that notifies.
-_ROUTINE_FINGERPRINTS: Final = """SELECT coalesce(pg_catalog.json_object_agg(oid::regprocedure,
-    pg_catalog.md5(pg_catalog.pg_get_functiondef(oid))), '{}') FROM pg_catalog.pg_proc
+_ROUTINE_FINGERPRINTS: Final = t"""SELECT coalesce(pg_catalog.json_object_agg(oid::regprocedure,
+    pg_catalog.md5(pg_catalog.pg_get_functiondef(oid))), '{{}}') FROM pg_catalog.pg_proc
     WHERE oid >= 16384 AND prokind <> 'a' AND prosrc !~* 'notify' AND pilotfish.is_user_schema(pronamespace)"""
 _STAY_VALID: Final = "The schema must stay valid for the tables in database.tables. `pilotfish database check` lists all obstacles."
 _FROM_ROWS: Final = "Use DDL that does not depend on rows."
@@ -59,14 +59,14 @@ def check_schema(schema: Schema, home: str) -> Procedure[None]:
             raise unsupported("\n".join(problems), _STAY_VALID)
 
 
-def _read_fingerprints(shard: str, query: str) -> Procedure[dict[str, str]]:
+def _read_fingerprints(shard: str, query: Template) -> Procedure[dict[str, str]]:
     document = yield Call(shard, query)
     return msgspec.json.decode(document or b"{}", type=dict[str, str])
 
 
 def check_identical(shards: list[str], only: str = "") -> Procedure[None]:
     """The distributed tables, or only one of them, must have the same definitions as on the first shard."""
-    query = f"{_FINGERPRINTS} WHERE name = {literal(only)}" if only else _FINGERPRINTS
+    query = t"{_FINGERPRINTS:q} WHERE name = {only}" if only else _FINGERPRINTS
     expected = yield from _read_fingerprints(shards[0], query)
     for shard in shards[1:]:
         found = yield from _read_fingerprints(shard, query)
@@ -76,7 +76,7 @@ def check_identical(shards: list[str], only: str = "") -> Procedure[None]:
 
 def check_identical_routines(home: str, others: list[str]) -> Procedure[None]:
     """A routine that this transaction has defined must be the same on every shard that has it."""
-    expected = yield from _read_fingerprints(home, f"{_ROUTINE_FINGERPRINTS} AND pg_catalog.age(xmin) <= 0")
+    expected = yield from _read_fingerprints(home, t"{_ROUTINE_FINGERPRINTS:q} AND pg_catalog.age(xmin) <= 0")
     if not expected:
         return
     for shard in others:

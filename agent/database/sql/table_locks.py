@@ -11,12 +11,13 @@ likewise locks its tables on the first before it uses the others.
 """
 
 from collections.abc import Sequence
+from string.templatelib import Template
 from typing import Final
 
 from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.calls import Call, Procedure
-from agent.database.sql.quoting import identifier, literal
+from agent.database.sql.quoting import render, verbatim
 from agent.database.sql.shard_map import Schema
 from agent.database.sql.syntax import find, kind_of, names
 
@@ -31,13 +32,7 @@ _MODES: Final = {
 }
 _LOCK_MODES: Final = {5: "SHARE", 6: _BLOCKS_WRITES, 7: "EXCLUSIVE", 8: _BLOCKS_ALL}
 """By PostgreSQL's numbers, the modes that block ordinary statements."""
-_DISTRIBUTED: Final = "SELECT pg_catalog.json_object_agg(relid, name) FROM pilotfish.distributed()"
-_HELD_LOCKS: Final = """
-    SELECT pg_catalog.string_agg(pg_catalog.format('LOCK public.%I IN %s MODE;', value, words), '' ORDER BY words, value)
-    FROM pg_catalog.pg_locks JOIN pg_catalog.json_each_text({tables}) ON key = relation::pg_catalog.text
-    JOIN (VALUES ('ShareLock', 'SHARE'), ('ShareRowExclusiveLock', 'SHARE ROW EXCLUSIVE'), ('ExclusiveLock', 'EXCLUSIVE'),
-        ('AccessExclusiveLock', 'ACCESS EXCLUSIVE')) modes (mode, words) USING (mode)
-    WHERE locktype = 'relation' AND pid = pg_catalog.pg_backend_pid()"""
+_DISTRIBUTED: Final = t"SELECT pg_catalog.json_object_agg(relid, name) FROM pilotfish.distributed()"
 _NONBLOCKING_COMMANDS: Final = (
     *(pg.AT_ValidateConstraint, pg.AT_SetStatistics, pg.AT_SetOptions, pg.AT_ResetOptions),
     *(pg.AT_SetRelOptions, pg.AT_ResetRelOptions, pg.AT_ClusterOn, pg.AT_DropCluster),
@@ -53,7 +48,7 @@ def lock_statements(node: pg.Node, schema: Schema) -> str:
     mode = _mode(node)
     locks = [(name, mode) for name in _changed_tables(node)] if mode else []
     locks += [(constraint.pktable.relname, _BLOCKS_WRITES) for constraint in find(node, pg.Constraint)]
-    return "".join(f"LOCK {identifier('public', name)} IN {mode} MODE;" for name, mode in locks if name in schema.distributed)
+    return "".join(render(t"LOCK public.{name:i} IN {verbatim(mode):q} MODE;") for name, mode in locks if name in schema.distributed)
 
 
 def _mode(node: pg.Node) -> str:
@@ -84,6 +79,15 @@ def may_lock_unnamed_tables(node: pg.Node) -> bool:
     return kind_of(node) not in ("create_stmt", "index_stmt", "create_trig_stmt", "create_function_stmt", "comment_stmt", "grant_stmt")
 
 
+def _held_locks_query(tables: str) -> Template:
+    return t"""
+        SELECT pg_catalog.string_agg(pg_catalog.format('LOCK public.%I IN %s MODE;', value, words), '' ORDER BY words, value)
+        FROM pg_catalog.pg_locks JOIN pg_catalog.json_each_text({tables}) ON key = relation::pg_catalog.text
+        JOIN (VALUES ('ShareLock', 'SHARE'), ('ShareRowExclusiveLock', 'SHARE ROW EXCLUSIVE'), ('ExclusiveLock', 'EXCLUSIVE'),
+            ('AccessExclusiveLock', 'ACCESS EXCLUSIVE')) modes (mode, words) USING (mode)
+        WHERE locktype = 'relation' AND pid = pg_catalog.pg_backend_pid()"""
+
+
 def run_and_lock(statement: Call, shards: Sequence[str], patience_s: float) -> Procedure[None]:
     """Run a statement on the first shard, and take the locks that it took on the others. Needs transaction blocks.
 
@@ -91,25 +95,25 @@ def run_and_lock(statement: Call, shards: Sequence[str], patience_s: float) -> P
     """
     home, *others = shards
     tables = (yield Call(home, _DISTRIBUTED)) or b"{}"
-    yield Call(home, "SAVEPOINT pilotfish_statement")
+    yield Call(home, t"SAVEPOINT pilotfish_statement")
     yield statement
-    locks = ((yield Call(home, _HELD_LOCKS.format(tables=literal(tables.decode())))) or b"").decode()
+    locks = ((yield Call(home, _held_locks_query(tables.decode()))) or b"").decode()
     if locks:
         for shard in others:
-            yield Call(shard, "SAVEPOINT pilotfish_statement")
+            yield Call(shard, t"SAVEPOINT pilotfish_statement")
         if busy := (yield from _busy_shard(locks, home, shards, _FIRST_WAIT_MS)):
             for shard in shards:
-                yield Call(shard, "ROLLBACK TO pilotfish_statement")
+                yield Call(shard, t"ROLLBACK TO pilotfish_statement")
             yield from lock_everywhere(locks, sorted(shards, key=lambda shard: shard != busy), patience_s)
             yield statement
     for shard in shards if locks else [home]:
-        yield Call(shard, "RELEASE pilotfish_statement")
+        yield Call(shard, t"RELEASE pilotfish_statement")
 
 
 def lock_everywhere(locks: str, shards: Sequence[str], patience_s: float) -> Procedure[None]:
     """Needs transaction blocks. Once it has waited for `patience_s` in all, it leaves the locking to the statement."""
     for shard in shards:
-        yield Call(shard, "SAVEPOINT pilotfish_locks")
+        yield Call(shard, t"SAVEPOINT pilotfish_locks")
     first = shards[0]
     wait_ms = _FIRST_WAIT_MS
     while patience_s > 0:
@@ -117,17 +121,17 @@ def lock_everywhere(locks: str, shards: Sequence[str], patience_s: float) -> Pro
         if not first:
             break
         for shard in shards:
-            yield Call(shard, "ROLLBACK TO pilotfish_locks")
+            yield Call(shard, t"ROLLBACK TO pilotfish_locks")
         patience_s -= wait_ms / 1000
         wait_ms = int(wait_ms * _WAIT_GROWTH)
     for shard in shards:
-        yield Call(shard, "RELEASE pilotfish_locks")
+        yield Call(shard, t"RELEASE pilotfish_locks")
 
 
 def _busy_shard(locks: str, first: str, shards: Sequence[str], wait_ms: int) -> Procedure[str]:
     """Lock the shards, up to one that is not free in time."""
-    yield Call(first, f"SELECT pilotfish.try_locks({literal(locks)}, NULL)")
+    yield Call(first, t"SELECT pilotfish.try_locks({locks}, NULL)")
     for shard in shards:
-        if shard != first and (yield Call(shard, f"SELECT pilotfish.try_locks({literal(locks)}, {wait_ms})")) != b"t":
+        if shard != first and (yield Call(shard, t"SELECT pilotfish.try_locks({locks}, {wait_ms})")) != b"t":
             return shard
     return ""

@@ -2,12 +2,13 @@
 
 import secrets
 from collections.abc import Iterable
+from string.templatelib import Template
 from typing import Final, NamedTuple
 
 import msgspec
 
 from agent.database.sql.errors import SqlError, unsupported
-from agent.database.sql.quoting import literal
+from agent.database.sql.quoting import joined, literals
 from agent.database.sql.shard_map import ShardMap
 
 ALREADY_FINISHED: Final = ("42704", "55000")
@@ -46,10 +47,9 @@ def may_have_used(name: str, shards: Iterable[str], shard_map: ShardMap) -> bool
         return True
 
 
-def receipt_call(decision: str, writers: Iterable[str], now: float) -> str:
+def receipt_call(decision: str, writers: Iterable[str], now: float) -> Template:
     """The function call by which a shard records that it has its part of a transaction."""
-    shards = ", ".join(map(literal, writers))
-    return f"pilotfish.record_receipt({literal(decision)}, ARRAY[{shards}], pg_catalog.to_timestamp({now}))"
+    return t"pilotfish.record_receipt({decision}, ARRAY[{literals(writers):q}], pg_catalog.to_timestamp({now}))"
 
 
 def prepared_name(database_id: str, decider: str, decision: str, shard: str) -> str:
@@ -61,29 +61,30 @@ def needs_prepared_transactions(shard: str) -> SqlError:
     return unsupported(f'a transaction cannot write to several shards, because max_prepared_transactions is 0 on shard "{shard}"', hint)
 
 
-def prepared_sql(database_id: str, age_s: float = 0, own_only: bool = False) -> str:
+def prepared_sql(database_id: str, age_s: float = 0, own_only: bool = False) -> Template:
     """A query that lists a shard's prepared transactions, or returns NULL. `own_only` keeps those that the login may finish."""
-    conditions = ["database = pg_catalog.current_database()", f"gid LIKE {literal(f'pilotfish:{database_id}:%')}"]
+    pattern = f"pilotfish:{database_id}:%"
+    conditions = [t"database = pg_catalog.current_database()", t"gid LIKE {pattern}"]
     if age_s:
-        conditions.append(f"prepared <= pg_catalog.clock_timestamp() - interval '{age_s} s'")
+        conditions.append(t"prepared <= pg_catalog.clock_timestamp() - {age_s} * interval '1 s'")
     if own_only:
-        conditions.append("(owner = session_user OR pg_catalog.current_setting('is_superuser')::bool)")
-    return f"SELECT pg_catalog.json_agg(gid) FROM pg_catalog.pg_prepared_xacts WHERE {' AND '.join(conditions)}"
+        conditions.append(t"(owner = session_user OR pg_catalog.current_setting('is_superuser')::bool)")
+    return t"SELECT pg_catalog.json_agg(gid) FROM pg_catalog.pg_prepared_xacts WHERE {joined(conditions, t' AND '):q}"
 
 
 def decode_names(document: bytes | None) -> list[str]:
     return [name for name in msgspec.json.decode(document or b"[]", type=list[str]) if name.count(":") == 4]
 
 
-def outcome_sql(name: str) -> str:
+def outcome_sql(name: str) -> Template:
     """A query for the deciding shard: whether the transaction has committed, or NULL while it is open."""
-    return f"SELECT pilotfish.outcome({literal(parse_name(name).decision)})"
+    return t"SELECT pilotfish.outcome({parse_name(name).decision})"
 
 
-def finish_sql(name: str, committed: bool) -> str:
-    action = "COMMIT" if committed else "ROLLBACK"
-    return f"{action} PREPARED {literal(name)}"
+def finish_sql(name: str, committed: bool) -> Template:
+    action = t"COMMIT" if committed else t"ROLLBACK"
+    return t"{action:q} PREPARED {name:l}"
 
 
-def forget_sql(decisions: Iterable[str]) -> str:
-    return f"SELECT pilotfish.forget({literal(msgspec.json.encode(list(decisions)).decode())})"
+def forget_sql(decisions: Iterable[str]) -> Template:
+    return t"SELECT pilotfish.forget({msgspec.json.encode(list(decisions)).decode()})"

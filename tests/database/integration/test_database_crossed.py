@@ -13,6 +13,7 @@ import psycopg
 import pytest
 
 from agent.database.admin import operations
+from agent.database.sql.quoting import verbatim
 from tests.harness.budget import sampled
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.wait import BOUND_S
@@ -133,7 +134,7 @@ class Comparison:
         with self.database.cluster(exclusive=False) as cluster:
             for server, (table, columns) in itertools.product(cluster.servers(), REFERENCES.items()):
                 query = f"SELECT {columns} FROM {table}"
-                assert Counter(server.run(query)) == Counter(self.plain.execute(query)), (server.name, table)
+                assert Counter(server.run(verbatim(query))) == Counter(self.plain.execute(query)), (server.name, table)
 
     def check_snapshot(self, user):
         """A message costs a credit, so their sum stays the same in any snapshot."""

@@ -158,7 +158,7 @@ def test_unsafe_migration_changes_no_shard(unchanged, script, message):
     with unchanged.cluster() as cluster:
         with pytest.raises(FAILURES, match=message):
             operations.migrate(cluster, "bad.sql", f"CREATE TABLE witness (a int); {script}")
-        assert [server.value("SELECT to_regclass('witness')") for server in cluster.servers()] == [None, None]
+        assert [server.value(t"SELECT to_regclass('witness')") for server in cluster.servers()] == [None, None]
 
 
 @pytest.mark.slow

@@ -104,7 +104,7 @@ def test_pause_waits_for_overlapping_transactions(database, router):
     finished = threading.Event()
     with ThreadPoolExecutor(6) as threads, database.cluster() as cluster:
         clients = [threads.submit(transact, 0.5 + number / 23) for number in range(6)]
-        sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        sleeping = t"SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
         try:
             wait_until(lambda: cluster["a"].value(sleeping) == len(clients), "the clients to start")
             for _ in range(2):
