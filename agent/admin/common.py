@@ -21,6 +21,7 @@ from agent.framework.feature import FeatureSet
 from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.telemetry.explain import Explanation, explain, find
+from agent.runtime.call_graph import CallGraph, call_graph
 from agent.runtime.redaction import redact_query, without_query_of
 from agent.runtime.routes import OPENAPI, Route
 
@@ -206,6 +207,10 @@ class CommonApi(AdminApi):
             "gc": agent.collector.as_json(),
         }
         return web.json_response(loop)
+
+    @Route("GET", "/debug/tasks", "viewer", "The call graph of the event loop's tasks", CallGraph)
+    async def debug_tasks(self, request: web.Request) -> web.Response:
+        return web.json_response(await call_graph())
 
     @Route("GET", "/openapi.json", "viewer", "This document", OPENAPI)
     async def openapi(self, request: web.Request) -> web.Response:

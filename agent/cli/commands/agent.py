@@ -26,6 +26,7 @@ from agent.proxy.addresses import listen_addresses, parse_address
 from agent.proxy.downstream.listener import ListenError
 from agent.proxy.plugins.loader import PluginError
 from agent.runtime.byte_budget import shared_budget
+from agent.runtime.call_graph import name_tasks
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.log import Logger
 from agent.runtime.reuseport import has_listener
@@ -86,7 +87,9 @@ def serve(path: Path, settings: Settings, alone_s: float = 0.0, probes: ProbeCon
         return 2
 
     async def main() -> int:
-        asyncio.get_running_loop().set_exception_handler(loop_errors.report)
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(loop_errors.report)
+        name_tasks(loop)
         code = await _serve(path, settings, log, alone_s, probes, claims)
         if settings.plugins:
             end_within(LEFT_S, code, log)

@@ -29,6 +29,7 @@ PATHS: Final = (
     "/cache",
     "/plugins",
     "/debug/loop",
+    "/debug/tasks",
     "/prefetch",
     "/cluster",
     "/cluster/members",

@@ -95,6 +95,7 @@ CALLS: list[tuple[str, str, str, Any, int]] = [
     ("get", "/plugins", "", None, 200),
     ("post", "/reload", "", {}, 200),
     ("get", "/debug/loop", "", None, 200),
+    ("get", "/debug/tasks", "", None, 200),
     ("get", "/openapi.json", "", None, 200),
     ("post", "/cache/purge", "", {"url": "http://web/nothing"}, 200),
     ("post", "/cache/purge", "", {"prefix": "http://web/nothing", "soft": True}, 200),

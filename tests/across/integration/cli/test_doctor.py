@@ -68,6 +68,8 @@ def test_healthy_agent_dead_endpoint_and_broken_file(tmp_path: Path) -> None:
             assert "hunter2" not in "".join(texts.values())
             assert "pilotfish_request_duration_seconds_count" in texts["pilotfish-doctor/metrics.txt"]
             assert json.loads(texts["pilotfish-doctor/status.json"])["id"] == "test-1"
+            graph = json.loads(texts["pilotfish-doctor/debug-tasks.json"])
+            assert any(place.startswith("agent.cli.commands.agent._serve line ") for group in graph["groups"] for place in group["stack"])
 
 
 @pytest.mark.slow

@@ -121,7 +121,7 @@ ADMITTED = {
 ADMIN_ROUTES = [
     ("anyone", "GET", "/healthz /readyz /readyz/outbound / /ui/app.js"),
     ("agent", "POST", "/load /objectives /route"),
-    ("viewer", "GET", "/metrics /config /clusters /cache /routes /status /plugins /debug/loop /openapi.json /why /why/recent"),
+    ("viewer", "GET", "/metrics /config /clusters /cache /routes /status /plugins /debug/loop /debug/tasks /openapi.json /why /why/recent"),
     ("viewer", "GET", "/cluster /cluster/members /cluster/wan /cluster/holders /cluster/health /cluster/keys /cluster/events"),
     ("viewer", "GET", "/cluster/mesh /cluster/cache /insights /prefetch"),
     ("viewer", "GET", "/consensus /consensus/members /consensus/mode /consensus/limits /consensus/regions"),
