@@ -18,6 +18,7 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 SECRET = "k" * 32
+KEY = jwt.Key.load(SECRET, "HS256")
 COMMIT_PAUSE_S = 0.025
 """As long as Pilotfish's tick."""
 SCHEMA = """
@@ -117,7 +118,7 @@ class ChatServer:
         await commands.execute()
 
     async def _watch(self, request: web.Request) -> web.WebSocketResponse:
-        chat = jwt.decode(request.query["token"], SECRET, ["HS256"])["chat"]
+        chat = jwt.decode(request.query["token"], KEY, ["HS256"])["chat"]
         reader = self._readers[chat] = web.WebSocketResponse(compress=False, heartbeat=25)
         await reader.prepare(request)
         await self._channels.subscribe(chat)

@@ -167,7 +167,8 @@ class HandBuilt(System):
 
     async def watch(self, server: int, chat: Chat) -> Reader:
         reader = Reader(self.deliveries)
-        await reader.connect(self._chats[server], "/watch?token=" + jwt.encode({"chat": chat.name}, chat_server.SECRET))
+        token = jwt.encode({"chat": chat.name}, chat_server.KEY)
+        await reader.connect(self._chats[server], "/watch?token=" + token)
         return reader
 
     async def reply(self, server: int, chat: Chat, id: str, tokens: AsyncIterator[str]) -> None:

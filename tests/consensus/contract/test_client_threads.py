@@ -51,6 +51,7 @@ def test_child_that_leaves_a_block_does_not_release_its_parents_lock(state: Stat
     assert done.stdout == "0 True\n", done.stderr
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")  # such a fork is what it tests
 def test_forked_children_use_sessions_of_their_own(state: StateThread) -> None:
     """With the parent's session, a child's first write would be taken for a retry of the parent's next."""
     with Sidecar(state.address, timeout_s=10) as sidecar:

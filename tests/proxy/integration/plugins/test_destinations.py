@@ -123,7 +123,7 @@ class Rig(NamedTuple):
 
     def call(self, host, protocol, user, plan="paid", method="POST"):
         """Return the status of a call that also forges another identity each time."""
-        token = jwt.encode({"sub": user, "plan": plan, "exp": time.time() + 900}, SECRET)
+        token = jwt.encode({"sub": user, "plan": plan, "exp": time.time() + 900}, jwt.Key.load(SECRET, "HS256"))
         headers = {"Authorization": f"Bearer {token}", "X-User": f"forged-{uuid.uuid4()}"}
         if protocol == "websocket":
             return self.open_socket(host, headers, user)

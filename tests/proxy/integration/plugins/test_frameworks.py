@@ -42,7 +42,7 @@ def application(request):
 
 def bearer(user, role):
     claims = {"sub": user, "roles": [role], "aud": "web", "exp": time.time() + 900}
-    return "Authorization: Bearer " + jwt.encode(claims, SECRET)
+    return "Authorization: Bearer " + jwt.encode(claims, jwt.Key.load(SECRET, "HS256"))
 
 
 def spellings(path):

@@ -28,7 +28,8 @@ def key_set(*names):
 
 
 def bearer(name):
-    return "Bearer " + jwt.encode({"sub": "ann", "iss": "id", "aud": "web", "exp": time.time() + 900}, KEYS[name], "ES256", {"kid": name})
+    claims = {"sub": "ann", "iss": "id", "aud": "web", "exp": time.time() + 900}
+    return "Bearer " + jwt.encode(claims, jwt.Key.load(KEYS[name], "ES256"), "ES256", {"kid": name})
 
 
 class Rig:

@@ -53,7 +53,7 @@ CLAIMS = {
 
 def bearer(claims):
     times = {"iat": int(time.time()), "exp": int(time.time()) + 900}
-    return "Authorization: Bearer " + jwt.encode(times | claims, SIGNING, "RS256", {"kid": "key"})
+    return "Authorization: Bearer " + jwt.encode(times | claims, jwt.Key.load(SIGNING, "RS256"), "RS256", {"kid": "key"})
 
 
 def serve_keys(request):
@@ -148,6 +148,6 @@ def test_a_provider_needs_an_issuer_and_an_audience(setting):
 )
 def test_token_shapes(claims, header, is_admitted):
     plugin = testing.configured(Auth, {"jwt": {"algorithms": ["HS256"], "secret": SECRET}})
-    token = jwt.encode({"sub": "ann", "exp": 2**33, **claims}, SECRET, headers=header)
+    token = jwt.encode({"sub": "ann", "exp": 2**33, **claims}, jwt.Key.load(SECRET, "HS256"), headers=header)
     result = plugin.on_request(testing.request("/", {"Authorization": f"Bearer {token}"}))
     assert isinstance(result, Answer) != is_admitted

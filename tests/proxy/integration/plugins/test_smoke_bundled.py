@@ -102,7 +102,7 @@ def test_jwt_claims_reach_the_upstream_and_rules_say_403() -> None:
     plugins = [{"name": "auth", "config": {"jwt": token, "rules": rules, "strip_credentials": True}}]
 
     def bearer(**claims: Any) -> str:
-        return "Authorization: Bearer " + jwt.encode({"exp": 4_000_000_000, **claims}, SECRET, "HS256")
+        return "Authorization: Bearer " + jwt.encode({"exp": 4_000_000_000, **claims}, jwt.Key.load(SECRET, "HS256"), "HS256")
 
     with running(*plugins) as (upstream, agent), RawClient(agent.egress) as client:
         assert client.get("/", "test", bearer(sub="ann")).body == b"ann 0"

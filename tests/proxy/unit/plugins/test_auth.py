@@ -37,7 +37,7 @@ def auth(config: dict[str, Any]) -> Auth:
 
 
 def token(claims: dict[str, Any] | None = None, key: Any = SECRET, algorithm: str = "HS256", **headers: Any) -> str:
-    return jwt.encode({"sub": "ann", "exp": NOW + 60, **(claims or {})}, key, algorithm, headers)
+    return jwt.encode({"sub": "ann", "exp": NOW + 60, **(claims or {})}, jwt.Key.load(key, algorithm), algorithm, headers)
 
 
 def bearer(text: str) -> str:
@@ -130,9 +130,9 @@ def test_a_token_is_verified_and_its_claims_go_to_headers() -> None:
         (token({"nbf": NOW + 6}), "not valid yet"),
         (token(key="another secret of thirty-two octets"), "signature"),
         (token(algorithm="HS512", key=SECRET * 2), "algorithm"),
-        (jwt.encode({"sub": "ann"}, SECRET), "no exp"),
-        (jwt.encode({"exp": NOW + 60}, SECRET), "no sub"),
-        (jwt.encode({"sub": "ann", "exp": "soon"}, SECRET), ""),
+        (jwt.encode({"sub": "ann"}, jwt.Key.load(SECRET, "HS256")), "no exp"),
+        (jwt.encode({"exp": NOW + 60}, jwt.Key.load(SECRET, "HS256")), "no sub"),
+        (jwt.encode({"sub": "ann", "exp": "soon"}, jwt.Key.load(SECRET, "HS256")), ""),
         ("a.b.c", "not a JWT"),
         ("", "not a JWT"),
         pytest.param("x" * 33_000, "too long", id="long"),

@@ -24,7 +24,7 @@ JWT = {"algorithms": ["HS256"], "secret": SECRET, "leeway": 0, "claims_to_header
 
 
 def token(user, secret=SECRET, **claims):
-    return jwt.encode({"sub": user, "exp": 2**33, **claims}, secret)
+    return jwt.encode({"sub": user, "exp": 2**33, **claims}, jwt.Key.load(secret, "HS256"))
 
 
 class Chain:
@@ -159,7 +159,7 @@ def test_a_key_that_the_provider_withdraws_stops_its_remembered_tokens():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(PluginContext, "background", lambda *_: False)
         chain = Chain(auth)
-    bearer = jwt.encode({"sub": "ann", "exp": 2**33, "iss": "i", "aud": "a"}, old, "EdDSA")
+    bearer = jwt.encode({"sub": "ann", "exp": 2**33, "iss": "i", "aud": "a"}, jwt.Key.load(old, "EdDSA"), "EdDSA")
     auth._provider_keys._adopt(key_set(old))
     assert [chain.user_of(bearer), chain.user_of(bearer), chain.calls] == [b"ann", b"ann", 1]
     auth._provider_keys._adopt(key_set(new))

@@ -131,19 +131,19 @@ def test_every_request_needs_a_valid_token(sidecar, browser):
         "",
         "garbage",
         sidecar.rooms.token("hall", "write"),
-        jwt.encode(claims, "x" * 32),
+        jwt.encode(claims, jwt.Key.load("x" * 32, "HS256")),
         jwt.encode(claims, None, "none"),
-        jwt.encode(claims | {"exp": 1}, SECRET),
-        jwt.encode(claims | {"aud": "pilotfish-rooms"}, SECRET),
-        jwt.encode({"aud": claims["aud"], "grant": claims["grant"]}, SECRET),
-        jwt.encode(claims | {"grant": {"user": "ann", "collections": {"personas": "read"}}}, SECRET),
-        jwt.encode(claims | {"grant": {"user": ""}}, SECRET),
+        jwt.encode(claims | {"exp": 1}, jwt.Key.load(SECRET, "HS256")),
+        jwt.encode(claims | {"aud": "pilotfish-rooms"}, jwt.Key.load(SECRET, "HS256")),
+        jwt.encode({"aud": claims["aud"], "grant": claims["grant"]}, jwt.Key.load(SECRET, "HS256")),
+        jwt.encode(claims | {"grant": {"user": "ann", "collections": {"personas": "read"}}}, jwt.Key.load(SECRET, "HS256")),
+        jwt.encode(claims | {"grant": {"user": ""}}, jwt.Key.load(SECRET, "HS256")),
     ]
     for index, (_, _, line, body) in enumerate(REQUESTS):
         for user_token in invalid if index < 4 else invalid[:2]:
             response = browser(user_token, line, body, owner="ann")
             assert (response.status_code, "Access-Control-Allow-Origin" in response.headers) == (401, True), (line, user_token)
-    assert browser(jwt.encode(claims, OLD_SECRET), "GET documents/notes").status_code == 200
+    assert browser(jwt.encode(claims, jwt.Key.load(OLD_SECRET, "HS256")), "GET documents/notes").status_code == 200
 
 
 def test_unlisted_routes_are_not_served(agent, sidecar, browser, http_client):
@@ -261,7 +261,7 @@ def test_idempotency_keys_are_per_user(sidecar, browser, user):
 def test_a_room_token_does_not_outlive_the_user_token(sidecar, browser):
     ann = sidecar.user_token("ann", rooms={"hall": "write"}, ttl_s=300)
     room = browser(ann, "POST room-tokens", {"room": "hall", "access": "write", "ttl": "24h"}).json()
-    assert time.time() < room["expires_at"] <= jwt.decode(ann, SECRET, ["HS256"], audience="pilotfish-users")["exp"]
+    assert time.time() < room["expires_at"] <= jwt.decode(ann, jwt.Key.load(SECRET, "HS256"), ["HS256"], audience="pilotfish-users")["exp"]
     assert browser(ann, "POST room-tokens", {"room": "hall", "access": "write", "ttl": []}).status_code == 400
 
 

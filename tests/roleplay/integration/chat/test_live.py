@@ -44,7 +44,8 @@ def backend(agent):
 
 def token_of(user, lifetime_s=3600):
     grant = {"user": user, "collections": {"notes": "read"}, "conversations": {"mira": "read"}}
-    return jwt.encode({"aud": "pilotfish-users", "exp": int(time.time() + lifetime_s), "iat": time.time(), "grant": grant}, SECRET)
+    claims = {"aud": "pilotfish-users", "exp": int(time.time() + lifetime_s), "iat": time.time(), "grant": grant}
+    return jwt.encode(claims, jwt.Key.load(SECRET, "HS256"))
 
 
 def browser(agent, user, **options):

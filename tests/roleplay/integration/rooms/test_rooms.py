@@ -66,7 +66,8 @@ def close_code(socket):
 
 
 def token(secret=SECRET, algorithm="HS256", **claims):
-    return jwt.encode({"aud": "pilotfish-rooms", "room": "guarded", "access": "write", "exp": 2**32, **claims}, secret, algorithm)
+    key = jwt.Key.load(secret, algorithm) if secret else None
+    return jwt.encode({"aud": "pilotfish-rooms", "room": "guarded", "access": "write", "exp": 2**32, **claims}, key, algorithm)
 
 
 def test_offline_edits_merge(yjs, api, name):

@@ -20,14 +20,14 @@ def signed(secret=SECRET, algorithm="HS256", without="", **changes):
     """A token as a backend would sign it with its own JWT library."""
     claims = {"aud": "pilotfish-users", "exp": LATER, "iat": 1000, "grant": {"user": "ann"}, **changes}
     claims.pop(without, None)
-    return jwt.encode(claims, secret, algorithm).encode()
+    return jwt.encode(claims, jwt.Key.load(secret, algorithm), algorithm).encode()
 
 
 def test_a_token_carries_its_grant_and_times(monkeypatch):
     monkeypatch.setattr(time, "time", lambda: 1000.25)
     token = issue(GRANT, LATER, SECRET)
     assert verify(token.encode(), [SECRET]) == (GRANT, 1000.25, LATER)
-    claims = jwt.decode(token, SECRET, ["HS256"], audience="pilotfish-users")
+    claims = jwt.decode(token, jwt.Key.load(SECRET, "HS256"), ["HS256"], audience="pilotfish-users")
     assert claims["grant"] == {"user": "ann", "collections": {"notes": "write"}, "export": True}
 
 

@@ -25,7 +25,7 @@ JOIN, ISSUE = API.endpoints
 
 
 def token(secret=NEW, **changes):
-    return jwt.encode({name: value for name, value in (CLAIMS | changes).items() if value is not None}, secret)
+    return jwt.encode({name: value for name, value in (CLAIMS | changes).items() if value is not None}, jwt.Key.load(secret, "HS256"))
 
 
 class Site:
@@ -82,7 +82,7 @@ def call_with(**fields):
 def test_the_first_secret_signs_a_token_that_can_only_be_backdated(agent, site, fields, claims):
     agent.time = lambda: NOW
     response = issue(agent, user="ann", **fields).json
-    signed = jwt.decode(response["token"], NEW, ["HS256"], {"verify_iat": False}, audience="pilotfish-rooms")
+    signed = jwt.decode(response["token"], jwt.Key.load(NEW, "HS256"), ["HS256"], {"verify_iat": False}, audience="pilotfish-rooms")
     assert signed == CLAIMS | claims
     assert response["expires_at"] == signed["exp"]
 
