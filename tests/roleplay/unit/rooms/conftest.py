@@ -10,5 +10,5 @@ def agent(monkeypatch):
     with asyncio.Runner(loop_factory=DelayedExecutorLoop) as runner:
         agent = Agent(runner.get_loop())
         for module in ("api", "clock", "connection", "management", "saver"):
-            monkeypatch.setattr(f"agent.rooms.{module}.time", agent)
+            monkeypatch.setattr(f"agent.roleplay.rooms.{module}.time", agent)
         yield agent
