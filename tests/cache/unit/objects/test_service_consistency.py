@@ -332,7 +332,7 @@ def test_a_linearizable_fill_does_not_return_a_deleted_value(make):
 
 def test_a_queued_deletion_outlasts_its_tombstone_ttl(make, monkeypatch):
     for module in ("service", "writing"):
-        monkeypatch.setattr(f"agent.objects.{module}.TOMBSTONE_MS", 1)  # shorter than the queue's delay
+        monkeypatch.setattr(f"agent.cache.objects.{module}.TOMBSTONE_MS", 1)  # shorter than the queue's delay
     rig = make(l3=False)
     a = rig.agent("a")
     rig.put(a, b"k", b"v")
