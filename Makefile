@@ -11,8 +11,8 @@ LOCKED := --constraint constraints.txt --build-constraint constraints.txt
 PIN_PIP := $(PIP) install --quiet --constraint constraints.txt pip
 SOURCES := pyproject.toml constraints.txt setup.py pilotfish_command.py sdk/bundled_loader.py $(shell find agent examples plugins sdk/pilotfish -name '*.py' -o -name '*.json' -o -name '*.[ch]')
 
-# The last release, 0.8.0, from which rolling upgrades start. tests/across/compat/interface.txt records the names that its manual shows.
-RELEASE := 3465d078
+# The last release, 0.9.0, from which rolling upgrades start. tests/across/compat/interface.txt records the names that its manual shows.
+RELEASE := 1c2a4d6c
 RELEASE_DIR := .cache/release-$(RELEASE)
 
 # More workers than cores, because many tests wait for the processes that they start.

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-OLDEST_PEER: Final = (0, 8)
+OLDEST_PEER: Final = (0, 9)
 """The major and minor version of the last release, from which a rolling upgrade starts."""
 _MAJOR_AND_MINOR: Final = re.compile(r"(\d{1,9})\.(\d{1,9})")
 

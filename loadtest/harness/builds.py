@@ -16,9 +16,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 COPIED = ("agent", "plugins", "sdk/pilotfish", "setup.py", "pyproject.toml")
 SOURCE_SUFFIXES = (".py", ".c", ".h")
-RELEASE = "0.8.0"
+RELEASE = "0.9.0"
 """The last release, beside which the benchmarks can measure this checkout."""
-RELEASE_FOLDER = ".cache/release-3465d078"
+RELEASE_FOLDER = ".cache/release-1c2a4d6c"
 
 
 def installed_release() -> Path:

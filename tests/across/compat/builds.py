@@ -60,14 +60,6 @@ class Agent(AgentProcess):
         command = [*self.wrapper, build.python, "-m", *arguments]
         return subprocess.Popen(command, cwd=build.directory, env=build.environ, stderr=subprocess.PIPE, text=True)
 
-    def _crashes(self):
-        """The last release uses `asyncio.shield`, which on Python 3.14 logs failures of abandoned work, even handled ones."""
-        if self.build == CURRENT:
-            return super()._crashes()
-        records = re.split(r'(?m)^(?=\{"ts"|\w+ exception in shielded future$)', "".join(self.stderr))
-        others = "".join(record for record in records if not re.match(r"\w+ exception in shielded future", record))
-        return [line for line in others.splitlines(keepends=True) if "Traceback" in line or "Exception ignored" in line]
-
     @property
     def api(self):
         return self.config["api"]["listen"]

@@ -33,7 +33,7 @@ def memories(persona):
 
 
 def relationships(persona):
-    """The SDK of 0.8.0 must name the guest, because an upgraded agent refuses a call without a user. That of 0.2.0 cannot."""
+    """Each release's SDK records its data with this, and they differ in how they ask for all users."""
     parameters = inspect.signature(persona.relationships).parameters
     if "all_users" in parameters:
         return persona.relationships(all_users=True)

@@ -12,7 +12,7 @@ from tests.across.compat.builds import CURRENT, Agent, Build, group_configs
 from tests.harness.wait import BOUND_S, wait_until
 
 pytestmark = pytest.mark.slow
-REFUSAL = "member-0 runs version 0.7.0, but this version works only beside 0.8 or later"
+REFUSAL = "member-0 runs version 0.8.0, but this version works only beside 0.9 or later"
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def older(release, tmp_path):
     """The last release under an older version number, which is all that a member's admission depends on."""
     package = shutil.copytree(release.directory / "agent", tmp_path / "older/agent")
     source = package / "__init__.py"
-    source.write_text(source.read_text().replace(release.version, "0.7.0"))
+    source.write_text(source.read_text().replace(release.version, "0.8.0"))
     return Build(sys.executable, package.parent)
 
 

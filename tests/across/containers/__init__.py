@@ -3,7 +3,7 @@
 There is one node, whose `bridge` network enforces no NetworkPolicies. Only the first run uses the network, and Docker's images stay for the
 next. Nothing is pulled from a registry, so these are stand-ins:
 
-- `python:3.14-slim-trixie`, and the last release's `python:3.11-slim-trixie`: Debian 13 from `debootstrap`, with conda-forge's Python.
+- `python:3.14-slim-trixie`: Debian 13 from `debootstrap`, with conda-forge's Python.
 - The example's `python:3.15-slim`: the first of those.
 - The PostgreSQL and Redis images: Debian's packages on that base. Compose's monitoring is left out.
 - The Qdrant image: the client's local mode behind an HTTP server. Compose's other profiles run only as processes.

@@ -12,7 +12,7 @@ from tests.across.containers.shell import attempt, build, control_node, eventual
 
 @pytest.fixture(scope="module")
 def player():
-    version = "0.8.0"
+    version = "0.9.0"
     source = f"/state/release-{version}"
     released_agent = f"registry.example/released:{version}"
     released_game = f"registry.example/roleplay:{version}"

@@ -14,7 +14,7 @@ from tests.across.containers.region import IDLE, STORES, printing
 from tests.across.containers.shell import WAIT_S, build, run
 from tests.harness.wait import wait_until
 
-RELEASE = "0.8.0"
+RELEASE = "0.9.0"
 PREVIOUS, CURRENT = f"{REPOSITORY}:previous", f"{REPOSITORY}:{__version__}"
 TRAFFIC = Path(__file__).with_name("traffic.py").read_text()
 OUTCOMES = "k8s/outcomes"
@@ -100,12 +100,6 @@ def test_the_pages_commands_upgrade_every_agent(shell):
     wait_until(lambda: agent_images() == {CURRENT}, "the former pods to end", WAIT_S, interval_s=2)
     await_more_requests()
     assert cluster.restart_counts() == {}
-
-
-def test_this_releases_data_pods_restart_without_those_steps():
-    run("kubectl --namespace pilotfish rollout restart statefulset pilotfish-data")
-    await_rollouts("pilotfish")
-    await_more_requests()
 
 
 def test_no_request_fails():

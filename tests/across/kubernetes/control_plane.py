@@ -13,7 +13,7 @@ from tests.harness.wait import wait_until
 
 NODE_IPS = ("10.77.0.1", "10.77.0.2")
 PROGRAMS = ROOT / ".cache" / "kubernetes" / "bin"
-PREVIOUS_RELEASE = ROOT / ".cache" / "release-3465d078"
+PREVIOUS_RELEASE = ROOT / ".cache" / "release-1c2a4d6c"
 WAIT_S = 180
 
 

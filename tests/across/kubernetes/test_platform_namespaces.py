@@ -1,4 +1,4 @@
-"""The trial platform, upgraded from the last release, which let every labelled namespace join."""
+"""The trial platform, upgraded from the last release."""
 
 from tests.across.kubernetes.control_plane import PREVIOUS_RELEASE
 from tests.across.kubernetes.manifests import IDLE, admin, deployment, output
@@ -8,13 +8,14 @@ NAMESPACES = ("games", "shop")
 
 
 def test_only_named_namespaces_join_and_no_application_changes_the_group(cluster, node, install):
-    install(f"--set {TRIAL},image.tag=previous", PREVIOUS_RELEASE / "charts" / "pilotfish")
+    install(f"--set {TRIAL},image.tag=previous,fleet.namespaces={{games}}", PREVIOUS_RELEASE / "charts" / "pilotfish")
     for namespace in NAMESPACES:
         cluster.namespace(namespace)
         cluster.apply(*deployment("old", IDLE), namespace=namespace)
         cluster.rolled_out(namespace, "old")
 
-    notes = cluster.helm("upgrade pilotfish CHART --reset-then-reuse-values --wait --set image.tag=,fleet.namespaces={games}")
+    cluster.kubectl("-n shop create secret generic pilotfish-sidecar")
+    notes = cluster.helm("upgrade pilotfish CHART --reset-then-reuse-values --wait --set image.tag=")
     cluster.wait(lambda: len(node.pods("pilotfish", "pilotfish-injector")) == 1, "the old injector to end")
     assert "namespace shop will not join" in notes and "namespace games" not in notes
 

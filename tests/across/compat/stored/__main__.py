@@ -10,7 +10,16 @@ from pathlib import Path
 from packaging.version import Version
 
 from tests.across.compat.builds import installed_build
-from tests.across.compat.stored import test_chat, test_completions, test_erasures, test_game, test_lifecycle, test_shards, test_state
+from tests.across.compat.stored import (
+    test_chat,
+    test_completions,
+    test_erasures,
+    test_game,
+    test_lifecycle,
+    test_namesakes,
+    test_shards,
+    test_state,
+)
 from tests.across.compat.stored.fixtures import ARCHIVES, ENGINES, EXPECTED, SUFFIX
 
 
@@ -26,6 +35,7 @@ SCENARIOS = [
     ("erasures", "0.3.0", test_erasures.record),
     *on_each_engine("lifecycle", "0.4.0", test_lifecycle.record),
     ("completions", "0.5.0", test_completions.record),
+    ("namesakes", "0.9.0", test_namesakes.record),
 ]
 """Each scenario's name, the first release that has its features, and the function that stores its data."""
 

@@ -43,12 +43,6 @@ def run(sdk, agent, action, *users):
     return json.loads(sdk.run(Path(__file__).parents[1] / "released_lifecycle.py", agent.api, action, *users))
 
 
-def has_spread_personas(agent, sidecar):
-    """A new store chooses that layout on the first request after it knows its replicas."""
-    sidecar.persona("mira").history("none")
-    return agent.get("/status")["documents"]["personas"] == "by_user"
-
-
 def assert_chats(sidecar, user, expected):
     """The histories, every listing and the export agree."""
     mira = sidecar.persona("mira")
@@ -81,7 +75,6 @@ def continue_chats(sidecar, user):
 def record(release, folder, engine):
     with saved_store(folder, engine) as config, Agent(release, config) as old, Sidecar(old.api, timeout_s=60) as sidecar:
         leader(old)
-        wait_until(lambda: has_spread_personas(old, sidecar), "personas to be stored by user")
         run(release, old, "create", *ACTIVE, ERASED)
         assert all(run(release, old, "erase", ERASED, RETURNED).values())
         run(release, old, "create", RETURNED)

@@ -9,9 +9,8 @@
 set -euo pipefail
 : "${STATE:?}"
 CHECKOUT=$(realpath "$(dirname "$0")/../../../..")
-declare -A RELEASES=([0.8.0]=3465d078)
-CURRENT_PYTHON=$(cat "$CHECKOUT/.python-version")
-RELEASED_PYTHON=3.11
+declare -A RELEASES=([0.9.0]=1c2a4d6c)
+PYTHON_VERSION=$(cat "$CHECKOUT/.python-version")
 
 in_root() {
   unshare --mount --pid --fork --mount-proc="$1/proc" chroot "$1" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "${@:2}"
@@ -38,10 +37,9 @@ fetch_debian() {
     containernetworking-plugins iptables nftables iproute2 conntrack catatonit busybox procps curl openssl
 }
 
-# download_requirements PYTHON_VERSION SOURCE [EXTRA]...
+# download_requirements SOURCE [EXTRA]...
 download_requirements() {
-  local python=python-$1/bin/python
-  shift
+  local python=python-$PYTHON_VERSION/bin/python
   "$python" - "$@" > requirements.txt <<'END'
 import sys, tomllib
 with open(f"{sys.argv[1]}/pyproject.toml", "rb") as file:
@@ -53,9 +51,9 @@ END
 }
 
 fetch_wheels() {
-  download_requirements "$CURRENT_PYTHON" "$CHECKOUT" postgres ml qdrant kafka rabbitmq age
+  download_requirements "$CHECKOUT" postgres ml qdrant kafka rabbitmq age
   for version in "${!RELEASES[@]}"; do
-    download_requirements "$RELEASED_PYTHON" "release-$version" postgres
+    download_requirements "release-$version" postgres
   done
   # BusyBox's httpd lists no directories.
   (cd repo/wheels && for file in *.whl; do echo "<a href=\"$file\">$file</a>"; done > index.html)
@@ -88,11 +86,8 @@ for version in "${!RELEASES[@]}"; do
   git -C "$CHECKOUT" archive --prefix "release-$version/" "${RELEASES[$version]}" | tar -x
 done
 fetch_debian
-for version in "$CURRENT_PYTHON" "$RELEASED_PYTHON"; do
-  micromamba create --yes --quiet --prefix "$STATE/python-$version" --override-channels --channel conda-forge "python=$version" pip
-  make_base "$version"
-done
-cp "$CHECKOUT/tests/across/containers/stand_ins/sitecustomize.py" "base-$RELEASED_PYTHON/usr/local/lib/python$RELEASED_PYTHON"
+micromamba create --yes --quiet --prefix "$STATE/python-$PYTHON_VERSION" --override-channels --channel conda-forge "python=$PYTHON_VERSION" pip
+make_base "$PYTHON_VERSION"
 fetch_wheels
 rm -r base python-*
 micromamba create --yes --quiet --prefix "$STATE/env" --override-channels --channel conda-forge \
