@@ -49,7 +49,7 @@ def look_up(state: StateContext, leases: set[int], timeout_s: float, done: Calla
         if response is not None and response.status == 200:
             found[lease] = _INFO.decode(response.body)
         else:
-            failures.append(reason if reason not in ("", "invalid") else "its replicas must be upgraded to report lease owners")
+            failures.append(reason or "its replica did not report the lease's owner")
         if len(found) + len(failures) == len(leases):
             done(failures[0] if failures else "", found)
 

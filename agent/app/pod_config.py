@@ -9,7 +9,7 @@ from typing import Final
 
 import yaml
 
-from agent.app.yaml_walk import Loader, Walker
+from agent.app.yaml_walk import Walker
 
 _CLUSTER_CREDENTIALS: Final = frozenset({"keys", "keyring_file", "tls", "plaintext"})
 _STORES: Final = frozenset({"data", "postgres"})
@@ -34,23 +34,6 @@ def merge_over(base: yaml.Node, own: yaml.Node | None, walker: Walker) -> yaml.N
         return own
     _clear_lines(base, set())
     return base if own is None else _merge(base, own, "", walker)
-
-
-def inherited_sections(base_text: str, own_text: str) -> list[str]:
-    """The sections to which the merge adds settings. Raises `yaml.YAMLError`."""
-    base, own = (yaml.compose(text, Loader=Loader) for text in (base_text, own_text))
-    if base is None:
-        return []
-    walker = Walker({})
-    merged, written = _by_key(merge_over(base, own, walker), walker), _by_key(own, walker)
-    return sorted(name for name, section in merged.items() if _has_more(section, written.get(name), walker))
-
-
-def _has_more(merged: yaml.Node, own: yaml.Node | None, walker: Walker) -> bool:
-    if own is None or own is merged:
-        return own is None
-    written = _by_key(own, walker)
-    return any(_has_more(value, written.get(key), walker) for key, value in _by_key(merged, walker).items())
 
 
 def _is_complete(own: yaml.Node, walker: Walker) -> bool:

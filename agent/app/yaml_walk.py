@@ -25,15 +25,6 @@ CHARACTERS_MAX = 16 * 1024 * 1024
 PROBLEMS_MAX = 1000
 DEPTH_MAX = 64
 """Maximum nesting of free-form values (plugin settings) and merges. It also stops recursive aliases."""
-REMOVED_SETTINGS: Final = {
-    "api.watches_per_connection_max": "delete it: `api.watches_max` is the only limit",
-    "chat.erasure_fence": "delete it: late writes about an erased user are always refused",
-    "documents.bootstrap": "delete it: an empty replica now waits for its seeds, or for `documents.bootstrap_expect` replicas",
-    "documents.personas": "move its keys to the section `chat`",
-    "injector.secret_by_label": "delete it, and list the namespaces in `injector.secret_namespaces`",
-    "objects.tombstone_ttl": "delete it: a deletion is always remembered for ten minutes",
-}
-"""The remedy for each setting that the last release accepted and this one does not."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -254,8 +245,6 @@ class Walker:
                 continue  # a place for anchors, as in Compose files
             if key in seen:
                 self._add_problem(at, key_node, "the key appears twice")
-            elif at in REMOVED_SETTINGS:
-                self._add_problem(at, key_node, f"this setting is gone; {REMOVED_SETTINGS[at]}")
             elif key and key not in hints:
                 near = difflib.get_close_matches(key, list(hints), 1)
                 hint = f"; did you mean {near[0]}?" if near else f", expected one of {', '.join(sorted(hints))}"

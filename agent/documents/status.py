@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agent.documents.migrations.peers import REMEDY
 from agent.documents.replica import ERASURES, FENCES
 from agent.documents.replication.core.messages import Owners
 from agent.documents.replication.core.positions import Clocks, combine
@@ -177,8 +176,6 @@ class Status:
             if silent_s > DISCOVERY_S:
                 region, _, agent_name = name.partition("/")
                 problem = "no connection to its documents port, {}:{}".format(*agent.place)
-                if agent.store.format != FORMAT:
-                    problem = f"it has storage format {agent.store.format}; {REMEDY}"
                 peer: PeerStatus = {
                     "id": "",
                     "name": agent_name,

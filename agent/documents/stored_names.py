@@ -84,7 +84,7 @@ class FlagPrefix:
     """Of a flag, which one replica keeps for itself."""
 
     ARCHIVES_ERASURES: Final = "archives erasures"
-    """Every new store gets it, with an empty value. Agents of 0.8 archive only if it is set."""
+    """Every new store gets it, with an empty value."""
     AWAITS_ERASURES: Final = "awaits erasures"
     """A restored cell lacks the other cells' erasures. The value lists the partitions that have learned them."""
     COPYING_ARCHIVE: Final = "copying archive"

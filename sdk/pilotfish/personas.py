@@ -183,7 +183,7 @@ class Persona:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
         With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
-        `started_at`, which agents before 0.9 refuse. The other options are those of `completions.personas`.
+        `started_at`. The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
         query = {"started_ms": str(math.ceil(started_at * 1000))} if started_at else {}

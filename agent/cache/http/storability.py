@@ -20,7 +20,6 @@ UNDERSTOOD: Final = frozenset({200, 203, 204, 300, 301, 302, 303, 307, 308, 404,
 _NEVER: Final = frozenset({206, 304})
 """A 206 is evaluated as its equivalent 200 (`agent.cache.http.partial_content`)."""
 
-_ROUNDING_S: Final = 0.001
 
 _DROPPED: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.AGE | f.VIA | f.CACHE_STATUS | f.TRAILER
 
@@ -99,21 +98,6 @@ def _owner_name(request: RequestHead, rules: Directives, stated: Lifetime | None
     if not request.flags & f.CREDENTIAL and (request.get(b"sec-purpose") or b"").startswith(b"prefetch"):
         return CREDENTIALS  # no client made this request, so it must not stand in for one that would have been signed in
     return IDENTITY if request.flags & f.IDENTITY_CHECKED else b""
-
-
-def is_offered_for_sharing(entry: Entry) -> bool:
-    """Return whether an entry's own headers allow all callers to share it, for as long as it is fresh."""
-    flags = 0
-    for field in entry.fields:
-        flags |= field.flags
-    response = ResponseHead(1, entry.fields, flags, entry.status, entry.reason)
-    directives = directives_of(response)
-    cdn = response.get(b"cdn-cache-control")
-    targeted = parse_targeted(cdn) if cdn is not None else None
-    stated = stated_lifetime(response, directives, targeted, _date_of(response, entry.stored_at))
-    if stated is None:
-        return (targeted or directives).public and entry.status in HEURISTIC_STATUSES
-    return stated.seconds > 0.0 and entry.fresh_until <= entry.stored_at + stated.seconds + _ROUNDING_S
 
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:

@@ -33,7 +33,7 @@ class SkewRepair:
 
     def on_write(self, namespace: Namespace, write: Invalidation, is_for_tiers: bool) -> None:
         """Withdraw a loaded value that outranks the write, unless its load began after the write was known."""
-        # Agents would keep withdrawing each other's loads. An agent of 0.8 does not mark them.
+        # Agents would keep withdrawing each other's loads.
         if write.is_load or (self._crosses_regions(namespace) and not is_for_tiers):
             return
         fill = self._service.writer.recent_fills.get(name_of(namespace.name, write.key))

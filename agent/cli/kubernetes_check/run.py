@@ -5,7 +5,6 @@ from time import time
 
 from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check.certificates import check_authority, check_serving_certificates
-from agent.cli.kubernetes_check.config_maps import check_config_maps
 from agent.cli.kubernetes_check.control_plane import check_injection, check_workloads
 from agent.cli.kubernetes_check.finding import ClusterFinding, error, not_checked
 from agent.cli.kubernetes_check.objects import Pods, annotations_of, labels_of
@@ -78,7 +77,3 @@ def _check_release(kubectl: Kubectl, release: Release, namespaces: Mapping[str, 
         yield not_checked("certificates", failure)
     yield from check_namespaces(release, namespaces)
     yield from check_pods(release, namespaces, pods, now)
-    try:
-        yield from check_config_maps(kubectl, release, pods)
-    except KubectlError as failure:
-        yield not_checked("pods' ConfigMaps", failure)

@@ -128,12 +128,10 @@ _FAILURES: Final = (
     ),
     Alert(
         "PilotfishNoHealthyEndpoint",
-        # Agents that have not been upgraded yet have only the series of each endpoint.
-        f"sum by ({SERVICE}) (pilotfish_endpoints_available "
-        "or on (job, instance, service) pilotfish_endpoint_usable * pilotfish_endpoint_healthy) == 0 "
-        # A service without endpoints, such as an unresolvable name, has neither.
+        f"sum by ({SERVICE}) (pilotfish_endpoints_available) == 0 "
+        # A service without endpoints, such as an unresolvable name, lacks that series.
         f'or (sum by ({SERVICE}) (rate(pilotfish_local_responses_total{{flag="UH"}}[{{5m}}])) > 0 '
-        f"unless on ({SERVICE}) (pilotfish_endpoints_available or pilotfish_endpoint_usable))",
+        f"unless on ({SERVICE}) pilotfish_endpoints_available)",
         "{1m}",
         "page",
         "No agent has a usable endpoint of {{ $labels.service }}",

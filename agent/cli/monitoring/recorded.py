@@ -8,7 +8,7 @@ _COUNT: Final = "pilotfish_request_duration_seconds_count"
 _NOT_RELAYED: Final = 'service!="shard_owners"'
 """A request that is relayed to its key's owner counts there."""
 _FAILED: Final = (f'{_COUNT}{{code="5xx",{_NOT_RELAYED}}}', f'pilotfish_requests_failed_total{{reason!="5xx",{_NOT_RELAYED}}}')
-"""Together, all of `pilotfish_requests_failed_total`. Agents that have not been upgraded yet have the first."""
+"""Together, all of `pilotfish_requests_failed_total`."""
 _CACHED: Final = "hit|stale|revalidated|shared"
 _SHORT_WINDOWS: Final = ("5m", "30m", "1h")
 _LONG_WINDOWS: Final = ("6h", "3d", "30d")
@@ -68,9 +68,7 @@ def _set_by_operator(objective: str, kept_labels: str = "") -> str:
 RECORDED: Final[dict[str, str]] = {
     **_counts(),
     "pilotfish:requests:rate5m": "pilotfish:requests:increase_5m / {5m in s}",
-    # Agents that have not been upgraded yet have only the duration.
-    "pilotfish:first_byte:rate5m": f"sum by ({SERVICE}, le) (rate(pilotfish_first_byte_seconds_bucket{{{_NOT_RELAYED}}}[{{5m}}]) "
-    f"or on (job, instance, service) rate(pilotfish_request_duration_seconds_bucket{{{_NOT_RELAYED}}}[{{5m}}]))",
+    "pilotfish:first_byte:rate5m": f"sum by ({SERVICE}, le) (rate(pilotfish_first_byte_seconds_bucket{{{_NOT_RELAYED}}}[{{5m}}]))",
     "pilotfish:latency:p50_5m": "histogram_quantile(0.5, pilotfish:first_byte:rate5m) >= 0",
     "pilotfish:latency:p99_5m": "histogram_quantile(0.99, pilotfish:first_byte:rate5m) >= 0",
     "pilotfish:cache:hit_ratio_5m": f'sum by ({SERVICE}) (rate({_COUNT}{{outcome=~"{_CACHED}"}}[{{5m}}])) '

@@ -69,7 +69,7 @@ class Reply(Struct, frozen=True, array_like=True):
     body: bytes
     etag: str = ""
     follows_layouts: bool = True
-    """Until a client of 0.8.0 has received this, it chooses the partition by the name in the path."""
+    """Unused. It keeps its place in the array."""
     cell: str = ""
     """The cell that has served the request, if it is another one."""
 
@@ -319,7 +319,7 @@ class Routes:
             if not budget.fits(Use.REQUEST, len(request.body)):
                 raise ApiError(503, "busy", "the owner's memory for requests is in use; send it again", NO)
             _hold_until_sent(budget.take(Use.REQUEST, len(request.body)))
-        reply = await self._run_forwarded(endpoint, request)
+        reply = await self._handle(endpoint, self._rebuild(request))
         size = len(reply.body)
         if size <= SMALL_RESPONSE_BYTES:
             return reply
@@ -328,14 +328,7 @@ class Routes:
             return reply
         del reply  # a read waits without its response, and runs again
         _hold_until_sent(await budget.acquire(Use.RESPONSE, size, peer))
-        return await self._run_forwarded(endpoint, request)
-
-    async def _run_forwarded(self, endpoint: DocumentEndpoint, request: ForwardedRequest) -> Reply:
-        call = self._rebuild(request)
-        partition = self._partition_of(endpoint, call)
-        if partition is not None and not self._forwarder.serves(partition):  # see `Reply.follows_layouts`
-            return await self._dispatch(endpoint, call)
-        return await self._handle(endpoint, call)
+        return await self._handle(endpoint, self._rebuild(request))
 
     async def _handle(self, endpoint: DocumentEndpoint, call: Call) -> Reply:
         if endpoint.needs_data:

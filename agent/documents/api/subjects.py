@@ -22,7 +22,7 @@ from agent.documents.erasure import records as erasure
 from agent.documents.erasure.intents import Intent
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.hooks import Share
-from agent.documents.keys import DocumentKey, check_name, persona_in, persona_subject
+from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.replicator import HEARTBEAT_S
@@ -33,7 +33,7 @@ from agent.documents.subjects.erased_users import serve_erasures
 from agent.documents.subjects.external import pending_stores
 from agent.documents.subjects.revocation import serve_checks
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import NO, ApiError
+from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
 STEP_PARTITIONS: Final = {Phase.WRITE: 2, Phase.READ: 8}
@@ -96,7 +96,7 @@ _ERASE: Final = Operation("erase", SubjectQuery, bool)
 _CHECK: Final = Operation("erasure", SubjectQuery, ErasurePart)
 _HAS_DATA: Final = Operation("subject.has_data", SubjectQuery, bool)
 _KNOWS_PERSONAS: Final = Operation("subject.knows_personas", SubjectQuery, bool)
-"""Owners of 0.8 lack it. They would find no data of a persona's subject, and confirm its erasure."""
+"""An agent of 0.9 exports or erases a persona only once every owner has answered this."""
 HAS_WRITTEN: Final = Operation("subject.has_written", WrittenQuery, bool)
 """Whether the subject has a value in the collection that is newer than a time."""
 
@@ -170,22 +170,9 @@ class SubjectApi:
             results.append(await self._worker.submit(partial(run, share), phase, fresh=True))
         return results
 
-    async def _supported_subject(self, call: Call) -> str:
-        """The request's subject. Raises ApiError if it is a persona, and an owner cannot tell that from a user."""
-        subject = _subject_of(call)
-        try:
-            if persona_in(subject):
-                await self._scatter(call, _KNOWS_PERSONAS, subject)
-        except ApiError as error:
-            if error.code != "not_implemented":
-                raise
-            detail = "an owner still runs 0.8: finish the upgrade, or cover the persona and a user of that name with `user_only=false`"
-            raise ApiError(409, "conflict", detail, NO) from None
-        return subject
-
     async def export(self, call: Call) -> Response:
         service = self._service
-        subject = await self._supported_subject(call)
+        subject = _subject_of(call)
         for collection in list(self._requests.migrating):
             await self._requests.wait_migrated(collection, self._requests.deadline(call))
         since = self._service.now()
@@ -254,7 +241,7 @@ class SubjectApi:
 
     async def erase(self, call: Call) -> Response:
         """Responds only once every partition has the request, so that writes after the response survive."""
-        subject = await self._supported_subject(call)
+        subject = _subject_of(call)
         removal_deadline = self._requests.loop.time() + call.plan.timeout_s / 2
         intent = Intent(subject, call.plan.sender.idempotency or secrets.token_urlsafe(12), time.time(), _is_user_only(call))
         accepted = [intent]

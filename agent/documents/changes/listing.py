@@ -25,7 +25,7 @@ FROM_START: Final = "start.0"
 EXAMINED_MAX: Final = 1000
 """A page that skips deleted documents ends after this many, even if it is still empty."""
 START_OFFSET: Final = 10**12
-"""Added to a revision in a cursor, to tell a start from a baseline. Agents of 0.8 ignore a baseline that high."""
+"""Added to a revision in a cursor, to tell a start from a baseline."""
 _READ: Final = Operation("feed", FeedQuery, FeedPart)
 _WAIT: Final = Operation("feed.wait", FeedQuery, bool)
 

@@ -13,7 +13,6 @@ from agent.documents.replication.core.partitions import partition_of_origin, una
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.store import NotOwnerError
 from agent.runtime.api.errors import UNKNOWN, ApiError
 
 
@@ -83,8 +82,6 @@ class Durability:
         try:
             is_copied = await self._forwarder.call_anew(partition, _COPY, query, deadline)
         except ApiError as error:
-            if error.code == "not_implemented":  # the partition has moved to an owner of 0.8, which then repeats the request
-                raise NotOwnerError from None
             error.applied = UNKNOWN
             raise
         if not is_copied:

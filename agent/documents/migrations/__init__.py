@@ -4,6 +4,5 @@
 |---|---|
 | `migration` | Decides when a store of format 1 may be converted, and drives that. `Engine.open` calls it |
 | `single_log` | Converts format 1, which 0.2 created, and later releases on PostgreSQL without `cluster` |
-| `peers` | Recognizes the replicas of 0.8 that still run format 1 |
 | `tombstones` | Finds the expired documents that 0.4 has deleted |
 """

@@ -18,8 +18,7 @@ TAKEOVER_S: Final = 2.5
 TRANSACTION_S: Final = 0.25
 IN_USE: Final = (
     "an agent of an earlier version is using this database in storage format 1, so it was left unchanged. "
-    "Stop all its agents, and then start this version, which converts it. Several agents on one database need `cluster`. "
-    "To keep serving meanwhile, give the agents of 0.8 `cluster`, and run `pilotfish documents upgrade` with that version first"
+    "Stop all its agents, and then start this version, which converts it. Several agents on one database need `cluster`"
 )
 
 
@@ -34,7 +33,7 @@ class Migration:
 
     def __init__(self, store: Store) -> None:
         self.may_begin = True
-        """False while a replica that still runs the old format may turn up."""
+        """False until gossip has settled. An agent that finds members of an unsupported release then exits with its store unchanged."""
         self.progress = 0.0
         """The share that has been converted."""
         self._store = store
@@ -83,7 +82,7 @@ class Migration:
         ((holder, expires),) = database.query("SELECT holder, expires FROM @replicator")
         if (holder, expires) != self._lease:
             is_renewed = self._lease is not None and expires > 0  # a stopping agent sets 0
-            if is_renewed and not single_log.may_convert_itself(database):
+            if is_renewed:
                 raise RefusedError(IN_USE)
             self._lease = holder, expires
             self._unused_at = max(expires, database.now()) + TAKEOVER_S

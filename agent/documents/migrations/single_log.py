@@ -61,11 +61,6 @@ def _flag(database: Database, name: str) -> str | None:
     return rows[0][0] if rows else None
 
 
-def may_convert_itself(database: Database) -> bool:
-    """Whether the running agents of this store have yet to choose a format, or are converting it."""
-    return database.has_table("flags") and any(_flag(database, name) is not None for name in (UNDECIDED, UPGRADE))
-
-
 def copy_some(database: Database, indexes: Indexes) -> Progress:
     """Copy the next changed documents and idempotency keys into the new tables."""
     ((end,),) = database.query("SELECT revision FROM @replica")

@@ -49,19 +49,15 @@ class Advertisement(NamedTuple):
     """0 for a client, and while the store has not been opened."""
     replica: str = ""
     joining: bool = False
-    upgrades: bool = False
-    """The store has been converted to its format, which tells replicas of 0.8 to convert theirs."""
-    runs_0_8: bool = False
-    """Of an agent with a store. 0.8.0 always sets the lowest bit, and never reads it."""
 
     def endpoint(self, place: Place, leads: bool) -> RegionEndpoint:
-        state = (not self.format) | self.joining << 1 | self.upgrades << 2 | self.format << 3
+        state = (not self.format) | self.joining << 1 | self.format << 3
         return RegionEndpoint(state, int(self.replica or "0", 16), *place, leads)
 
     @classmethod
     def of(cls, endpoint: RegionEndpoint) -> Advertisement:
         state = endpoint.member
-        return cls(state >> 3, f"{endpoint.group_id:012x}", bool(state & 2), bool(state & 4), runs_0_8=bool(state & 1) and state >> 3 > 0)
+        return cls(state >> 3, f"{endpoint.group_id:012x}", bool(state & 2))
 
 
 class GossipedAgent(NamedTuple):

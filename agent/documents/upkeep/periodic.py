@@ -11,7 +11,6 @@ from typing import Final
 from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
-from agent.documents.migrations import peers
 from agent.documents.partitions.leases import LEASE_S, NO_ADDRESS, RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
 from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
@@ -61,7 +60,6 @@ class Upkeep:
         self._worker = service.worker
         self._engine = service.worker.engine
         self._engine.migration.may_begin = service.network is None
-        self._checks_peers = service.network is not None
         self._loop = asyncio.get_running_loop()
         self._keeper = LeaseKeeper(service.database, SystemRandom()) if service.database.shared else None
         self._renewing = asyncio.Lock()
@@ -83,7 +81,7 @@ class Upkeep:
     def advertisement(self) -> Advertisement:
         state = self._service.state
         has_store = state.is_open or self._service.migrated is not None  # an empty replica must wait for one that is being migrated
-        return Advertisement(FORMAT if has_store else 0, state.id, JOINING in state.flags, peers.has_converted(state.flags))
+        return Advertisement(FORMAT if has_store else 0, state.id, JOINING in state.flags)
 
     async def start(self) -> None:
         """Open the store. Raises ApiError, also if that takes a migration, which continues in the background."""
@@ -237,17 +235,17 @@ class Upkeep:
 
     def _is_settling(self) -> bool:
         was_joining = self._joining_since is not None
-        return self._checks_peers or JOINING in self._service.state.flags or was_joining
+        return not self._engine.migration.may_begin or JOINING in self._service.state.flags or was_joining
 
     async def _advance(self) -> None:
-        """Check the peers of a starting agent, and end the joining state when that is due."""
+        """Allow the store's migration, and end the joining state, when each is due."""
         service = self._service
         flags = service.state.flags
         self._note_joining(flags.get(JOINING))
         if FlagPrefix.AWAITS_ERASURES in flags and service.residency is None:  # only other cells could send any
             await self._worker.submit(lambda: self._engine.store.clear_flag(FlagPrefix.AWAITS_ERASURES), Phase.WRITE)
-        if self._checks_peers:
-            self._check_peers()
+        if service.network is not None and service.network.has_settled:
+            self._engine.migration.may_begin = True
         if JOINING not in flags:
             return
         agents = service.network.agents if service.network is not None else {}
@@ -261,17 +259,6 @@ class Upkeep:
             gives_up = bool(service.state.flags[JOINING]) and self._has_waited_enough()
             awaited = set() if gives_up else {store.replica for store in stores}
             await self._worker.submit(partial(self._join, awaited), Phase.WRITE)
-
-    def _check_peers(self) -> None:
-        """Once gossip has shown the other replicas, either refuse to run beside them, or allow the store's migration."""
-        service = self._service
-        assert service.network is not None
-        if service.network.has_settled and self.advertisement().format:
-            refusal = peers.refusal(service.network.agents, service.state.flags)
-            self._engine.migration.may_begin = not refusal
-            self._checks_peers = bool(refusal) or not service.has_joined
-            if refusal:
-                service.on_refused(refusal)
 
     def _join(self, awaited: set[str]) -> None:
         """End the joining state if the store has these replicas' data. It runs on the storage thread."""

@@ -16,7 +16,7 @@ import msgspec
 from agent.core.backoff import Backoff
 from agent.core.identity.config import PodCallers
 from agent.fleet.discovery.config import ServiceDiscovery
-from agent.fleet.discovery.messages import PATH, SUBSCRIPTIONS_MAX, VERSION, CallersUpdate, Hello, Resolution, Subscription
+from agent.fleet.discovery.messages import PATH, SUBSCRIPTIONS_MAX, CallersUpdate, Hello, Resolution, Subscription
 from agent.runtime.http_client import client_session, system_context
 from agent.runtime.log import Logger
 
@@ -145,7 +145,7 @@ class DiscoveryClient:
                 try:
                     async with session.ws_connect(
                         config.server + PATH,
-                        params={"namespace": config.namespace, "node": config.node, "version": VERSION, "pod": pod_uid},
+                        params={"namespace": config.namespace, "node": config.node, "pod": pod_uid},
                         ssl=trust() if trust is not None else True,
                         server_hostname=server_name,
                         heartbeat=HEARTBEAT_S,

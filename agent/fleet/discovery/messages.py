@@ -8,8 +8,6 @@ from agent.core.identity.config import PodCallers
 from agent.proxy.routing.config import ShardRouting
 
 PATH: Final = "/v1/discovery"
-VERSION: Final = 2
-"""Of the route fields that an agent understands. The injector of 0.8 omits some for an agent that sends no version."""
 SUBSCRIPTIONS_MAX: Final = 4096
 """Per agent."""
 HOST_LENGTH_MAX: Final = 254

@@ -7,13 +7,12 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import Struct, field
 
-from agent.core.identity.config import IdentityConfig
 from agent.fleet.injector import constants
 from agent.fleet.injector.annotations import OTHERS, BadPod, is_wanted
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.pod import unsupported_reason
 from agent.fleet.injector.pod_warnings import unused_annotations
-from agent.fleet.injector.policy import Namespace, asks_for_protection, check_namespace, effective_settings, has_floor, pod_callers
+from agent.fleet.injector.policy import Namespace, asks_for_protection, check_namespace, effective_settings, has_floor
 from agent.fleet.injector.record import own_annotations, read_record, record_of
 from agent.fleet.kubernetes.reflector import Metadata, Resource
 
@@ -118,7 +117,7 @@ def pod_findings(pod: RunningPod, namespace: Namespace, config: InjectorConfig, 
     except BadPod as error:
         return [Finding("InvalidAnnotation", f"A new pod with these annotations would be refused: {error}.")]
     found = [Finding("AnnotationIgnored", f"{text}.") for text in unused_annotations(pod.annotations, settings)]
-    changes = _changes(pod, settings, namespace, config, agent_config)
+    changes = _changes(pod, settings, config, agent_config)
     if _has_opted_out(pod):
         changes = [f"{constants.INJECT} is false"]
     if changes:
@@ -150,11 +149,11 @@ def _without_agent(pod: RunningPod, namespace: Namespace, config: InjectorConfig
         yield Finding("AnnotationIgnored", f"{', '.join(ignored)} has no effect, because the pod has no Pilotfish agent: {cause}.")
 
 
-def _changes(pod: RunningPod, settings: SidecarConfig, namespace: Namespace, config: InjectorConfig, agent_config: str) -> list[str]:
+def _changes(pod: RunningPod, settings: SidecarConfig, config: InjectorConfig, agent_config: str) -> list[str]:
     """The differences that only a new pod can apply."""
     applied, wanted = read_record(pod.environ), record_of(settings, config, agent_config)
     if applied is None:
-        return _changes_without_record(pod, settings, namespace, config)
+        return ["the agent is from an earlier release"]
     follows_callers = "mtls" in applied.settings and config.discovery is not None
     built_in = SidecarConfig()
     changes = []
@@ -167,19 +166,6 @@ def _changes(pod: RunningPod, settings: SidecarConfig, namespace: Namespace, con
     if applied.agent_config != wanted.agent_config:
         changes.append("the chart's configuration for agents is newer")
     return changes
-
-
-def _changes_without_record(pod: RunningPod, settings: SidecarConfig, namespace: Namespace, config: InjectorConfig) -> list[str]:
-    """An agent of an earlier release shows only its protection, and follows no changes of it."""
-    mode, callers = "disabled", list[str]()
-    with suppress(ValueError):
-        identity = msgspec.json.decode(pod.environ.get(_IDENTITY, ""), type=IdentityConfig)
-        mode = identity.mode
-        callers = [caller for rule in identity.authorization.rules for caller in rule.callers] if identity.authorization else []
-    changes = [_change("mtls", mode, settings.mtls)] if mode != settings.mtls else []
-    if tuple(callers) != pod_callers(pod.annotations, namespace, config).allow:
-        changes.append(_change("allow_callers", callers, settings.allow_callers))
-    return [*changes, "the agent is from an earlier release"]
 
 
 def _change(field_name: str, before: object, after: object) -> str:

@@ -19,7 +19,7 @@ STRENGTH: Final = {"affinity": 0, "slices": 1, "exclusive": 2}
 """A stronger mode has the guarantees of the weaker ones."""
 
 Keys = Literal["raw", "held", "decoded"]
-"""How keys are hashed. raw: as they are spelled. decoded: without their escapes. held: an exclusive set is changing from one to the other,
+"""How keys are hashed. raw: as they are spelled. decoded: without their escapes. held: an exclusive set is changing from raw to decoded,
 and serves no key that has escapes.
 """
 
@@ -75,7 +75,7 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
     """Whether the coordinator has no policy for the set, which it may have lost."""
     keys: Keys = "raw"
     relayers: tuple[str, ...] = ()
-    """The hosts of all instances, with or without slices, which may relay requests to an owner. Empty if an owner cannot accept those."""
+    """The hosts of all instances, with or without slices, which may relay requests to an owner."""
 
     def slices(self) -> tuple[Slice, ...]:
         """Expand the rows into slices with member names."""

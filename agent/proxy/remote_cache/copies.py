@@ -3,7 +3,6 @@
 from typing import Final
 
 from agent.cache.http.entry import Entry
-from agent.cache.http.storability import is_offered_for_sharing
 from agent.cache.peers.core import response
 from agent.cache.peers.core.response import Copy, Unreadable, purge_names, url_name
 from agent.proxy.cache.purge_record import stamp_of
@@ -14,8 +13,6 @@ SKEW_S: Final = 0.5
 """How far a writer's clock may be ahead of ours. Beyond this, its timestamps are unusable (`agent.core.clocks.hybrid`)."""
 SAME_S: Final = 0.01
 """Copies whose request times are this close count as the same, because the wall clock offset is adjusted periodically."""
-OLD_TAGS_MAX: Final = 64
-"""0.8.0 dropped a response's further tags, so a purge may miss its copy."""
 
 
 class ResponseCopies:
@@ -58,7 +55,7 @@ class ResponseCopies:
         entry = copy.entry
         if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
             return False
-        if not copy.knows_credentials and (len(entry.tags) >= OLD_TAGS_MAX or not is_offered_for_sharing(entry)):
+        if not copy.knows_credentials:
             return False
         if self.is_invalidated(copy):
             self.stats.void += 1

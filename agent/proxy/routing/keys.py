@@ -68,7 +68,7 @@ class KeySource:
         return None
 
     def as_sent(self, head: RequestHead) -> bytes | None:
-        """Return the key undecoded, as a set hashes it while it has owners of 0.8."""
+        """Return the key undecoded, as a set hashes it while its map is `raw`."""
         for index in range(len(self._kinds)):
             kind = self._kinds[index]
             value: bytes | None

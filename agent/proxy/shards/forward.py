@@ -92,7 +92,7 @@ class ShardForward(Forward):
         if table is not self.marked_by:
             self._follow_map()
         if self.policy.relays and (table is None or (not table.relayers and self.path.connector.workload is not None)):
-            return None  # an owner of 0.8 would give its application this instance's identity as the caller's
+            return None  # the owner would not know this instance, and take its identity for the caller's
         failed = self.failed_endpoints
         peer, self.peer = self.peer, None
         if peer is not None:

@@ -46,7 +46,7 @@ def _compare(name: str, target: float, measured: float | None) -> dict[str, floa
 def _measure(status: Mapping[str, Any]) -> Metrics:
     services = [service for service in status.get("services", {}).values() if service["requests"]]
     requests = sum(service["requests"] for service in services)
-    failures = sum(service.get("failed", service["classes"].get("5xx", 0)) for service in services)  # 0.8 has only the 5xx
+    failures = sum(service["failed"] for service in services)
     outcomes: Counter[str] = sum((Counter(service["outcomes"]) for service in services), Counter())
     reads: Counter[str] = Counter((status.get("objects") or {}).get("reads", {}))
     hits = reads.total() - reads["miss"] + sum(outcomes[name] for name in _HTTP_HITS)

@@ -12,8 +12,8 @@ def create(sidecar, user):
     mira = sidecar.persona("mira")
 
     for chat in (f"{user}/deleted", f"{user}/rewritten"):
-        mira.set_conversation_metadata(chat, {"title": "discarded"}, user=user)
         mira.add_message(chat, user, "discarded", id="first")
+        mira.set_conversation_metadata(chat, {"title": "discarded"}, user=user)
         mira.delete_conversation(chat)
     if user.isdigit():  # 0.4.0 fails on this write for any other user
         mira.add_message(f"{user}/rewritten", user, "second start", id="again")

@@ -1,4 +1,4 @@
-"""The last release hashes a shard key as it is spelled. Its pods are replaced, and put back, while a key with an escape is written."""
+"""The last release's pods are replaced, and put back, while a key with an escape is written."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor

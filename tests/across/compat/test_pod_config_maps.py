@@ -9,9 +9,7 @@ import msgspec
 import pytest
 import yaml
 
-from agent.app.pod_config import inherited_sections
 from agent.app.settings import ConfigError, parse
-from agent.core.pod_environment import BASE_CONFIG_VARIABLE
 from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.pod import inject
 from tests.across.compat.behaviour.examples import configurations
@@ -111,37 +109,9 @@ def still_valid(files, environ):
             continue
 
 
-def is_complete(text):
-    sections = yaml.safe_load(text) or {}
-    return "cluster" in sections or bool({"data", "postgres"} & (sections.get("documents") or {}).keys())
-
-
-def test_a_file_that_settles_its_cluster_gives_the_same_settings(upgrade):
+def test_each_file_gives_the_same_settings(upgrade):
     files, before, after = upgrade
-    complete = [one for one in still_valid(files, before) if is_complete(one[1])]
-    assert len(complete) > 10
-    for name, text, settings in complete:
+    valid = list(still_valid(files, before))
+    assert len(valid) > 20
+    for name, text, settings in valid:
         assert effective(text, after) == settings, name
-        assert inherited_sections(after[BASE_CONFIG_VARIABLE], text) == [], name
-
-
-def test_any_other_file_changes_only_in_sections_that_the_check_names_and_not_after_its_remedy(upgrade):
-    files, before, after = upgrade
-    partial = [one for one in still_valid(files, before) if not is_complete(one[1])]
-    assert len(partial) > 10
-    problems = {}
-    for name, text, settings in partial:
-        try:
-            changed = {section for section, value in effective(text, after).items() if value != settings[section]}
-        except ConfigError as error:
-            problems[name] = str(error)
-            continue
-        if unnamed := changed - set(inherited_sections(after[BASE_CONFIG_VARIABLE], text)):
-            problems[name] = unnamed
-        assert effective(f"{text}\ncluster: null\n", after) == settings, name
-    assert problems == {}, "\n".join(f"{name}: {problem}" for name, problem in problems.items())
-
-
-def test_the_last_release_accepts_the_remedy(release):
-    files = {"remedied": "egress: { unmatched: pass }\ncluster: null\n"}
-    assert json.loads(release.run("-c", LOADABLE, stdin=json.dumps([files, {}]))) == files

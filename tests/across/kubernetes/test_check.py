@@ -9,7 +9,6 @@ import pytest
 import yaml
 
 from agent.fleet.identity.authority import shares_root
-from agent.fleet.injector.constants import AGENT, CONFIG_VOLUME, INJECTED
 from tests.across.kubernetes.control_plane import PROGRAMS
 from tests.across.kubernetes.manifests import SERVER, deployment, output, service
 from tests.harness.agent import ROOT
@@ -104,24 +103,6 @@ def test_scrape_is_a_warning_until_strict_mode_and_its_remedy_works(cluster, nod
     address = rule["replacement"].replace("${1}", re.fullmatch(rule["regex"], f"{pod.ip}:8080")[1])
     cluster.run("curl", "-sf", f"http://{address}{path['path']}")
     cluster.kubectl("delete crd servicemonitors.monitoring.coreos.com")
-
-
-def test_older_pod_is_named_until_its_config_map_is_complete(cluster, check):
-    def config_map(text):
-        return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "own"}, "data": {"pilotfish.yaml": text}}
-
-    spec = {
-        "containers": [{"name": AGENT, "image": "pilotfish:0.8.0"}],
-        "volumes": [{"name": CONFIG_VOLUME, "configMap": {"name": "own"}}],
-        "schedulingGates": [{"name": "example.com/never"}],
-    }
-    older = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "older", "labels": {INJECTED: "true"}}, "spec": spec}
-    cluster.apply(config_map("log: { level: debug }"), older, namespace="default")
-    finding = check()[1]["config-merge", "default/pod/older"]
-    assert finding["what"].endswith("also gets the chart's egress")
-    cluster.apply(config_map("log: { level: debug }\n" + re.search("`(.*?)`", finding["do"])[1]), namespace="default")
-    assert ("config-merge", "default/pod/older") not in check()[1]
-    cluster.kubectl("-n default delete pod older")
 
 
 def test_credential_plugin_and_a_role_without_secrets(cluster, check, tmp_path):

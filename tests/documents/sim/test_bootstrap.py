@@ -98,7 +98,7 @@ def test_replica_starts_once_it_has_the_expected_replicas_data(tmp_path):
         await asyncio.sleep(LONG_S)
         assert not service.has_joined
 
-        new_store = Advertisement(FORMAT, "b" * 12, joining=True, upgrades=False)
+        new_store = Advertisement(FORMAT, "b" * 12, joining=True)
         service.network.agents = {"eu/eu-2": Mock(store=new_store)}
         await asyncio.sleep(LONG_S)
         assert not service.has_joined, "the other replica may have been restored"

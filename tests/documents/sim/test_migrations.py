@@ -8,7 +8,6 @@ import pytest
 from agent.backup import store_reader
 from agent.documents.engine.jobs import Job, Phase
 from agent.documents.migrations import migration, peers, single_log
-from agent.documents.replication.network import Advertisement, GossipedAgent
 from agent.documents.storage import formats
 from agent.documents.storage.database import StorageError
 from agent.documents.storage.sqlite import FILE_NAME
@@ -186,34 +185,9 @@ def test_agents_convert_a_shared_database_together_once_its_lease_has_ended(worl
     assert_intact(finish(first))
 
 
-def test_running_agent_that_converts_the_database_itself_is_waited_for(world, old_store):
-    old = old_store("us/old", flags=("upgrade",))
-    node = begin(world, "us/1")
-    for _ in range(20):
-        old.renew_lease()
-        assert step(node).migrated == 0.0
-        world.now += 1
-
-
 @pytest.mark.parametrize("number", [2, 502])
 def test_opening_keeps_out_the_releases_that_cannot_read_an_archive(world, number):
     world.start("eu/1").database.query("UPDATE replica SET format = ?", number)
     world.crash("eu/1")
     with closing(world.start("eu/1").database.clone()) as database:
         assert database.query("SELECT format FROM replica") == [(602,)]
-
-
-@pytest.mark.parametrize(
-    ("other", "flags", "is_refused"),
-    [
-        (Advertisement(1), {}, True),
-        (Advertisement(1), {"upgrade": "7 7 7"}, False),
-        (Advertisement(1, upgrades=True), {}, False),
-        (Advertisement(1, joining=True), {}, False),
-        (Advertisement(2), {}, False),
-        (Advertisement(), {}, False),
-    ],
-)
-def test_only_a_peer_that_stays_in_format_1_is_refused(other, flags, is_refused):
-    refusal = peers.refusal({"us/1": GossipedAgent(other, ("", 0), True)}, flags)
-    assert ("us/1" in refusal and "pilotfish documents upgrade" in refusal) is is_refused

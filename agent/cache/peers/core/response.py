@@ -49,7 +49,7 @@ class StoredResponse(Struct, frozen=True, array_like=True, gc=False):
     last_modified: BoundedBytes
     tags: Annotated[tuple[BoundedBytes, ...], Meta(max_length=TAGS_MAX)]
     knows_credentials: bool = False
-    """False from 0.8.0 and earlier, which gave every caller the responses whose lifetime they had invented."""
+    """False in what releases before 0.9 have left in Redis. Such a response may be one user's, so it is a miss."""
 
 
 class VaryMarker(Struct, frozen=True, array_like=True, gc=False):

@@ -8,7 +8,7 @@ from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.replication.core.clock import CausalClock
 
 PROTOCOL: Final = 4
-"""The level that every lease and report names. Agents of 0.8 switch features off beside a lower one."""
+"""The level that every lease and report names."""
 Beat = tuple[int, float]
 """A replica's term, which rises whenever its replicator starts, and its own clock."""
 

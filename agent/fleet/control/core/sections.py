@@ -145,7 +145,7 @@ class ShardReport(Struct, frozen=True, kw_only=True):
     suspects: tuple[Slot, ...] = ()
     """The slots of recent requests that the application failed to finish, which are to blame if it is down."""
     keys: Keys | None = None
-    """How the agent hashes keys. It is ``held`` only once no key with escapes is in flight. None: the agent cannot decode keys."""
+    """How the agent hashes keys. It is ``held`` only once no key with escapes is in flight."""
     mode: Mode | None = None
     """The declared mode, which overrides the policy's."""
     mode_source: Annotated[str, Meta(max_length=200)] = ""

@@ -1,7 +1,6 @@
 """Decodes request bodies into typed structs."""
 
 import re
-from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -25,20 +24,16 @@ def check_etag(request: web.Request, policy: Struct | dict[str, Any] | None) -> 
         raise ApiError(412, "changed", "the policy has changed since it was read", NO)
 
 
-async def read_body[T: Struct](request: web.Request, kind: type[T], stored_names: Mapping[str, str] | None = None) -> T:
+async def read_body[T: Struct](request: web.Request, kind: type[T]) -> T:
     """Decode the body, treating an empty one as `{}`.
 
-    Durations, sizes and fractions may have units. Raises ApiError (400) naming the field. If the body spells a field as the store
-    does (`stored_names`), the error gives its name in the API.
+    Durations, sizes and fractions may have units. Raises ApiError (400) naming the field.
     """
     document: Any = None
     body = await request.read() or b"{}"
     try:
         check_body_depth(body)
         document = msgspec.json.decode(body)
-        for name, stored in (stored_names or {}).items():
-            if isinstance(document, dict) and stored in document:
-                raise ApiError(400, "bad_request", f"{stored}: this field is now called {name}", NO)
         return msgspec.convert(with_numbers(document, kind), kind)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ApiError(400, "bad_request", number_error(str(error), document) or f"body: {error}", NO) from None

@@ -13,7 +13,7 @@ APPLICATION = "application"
 
 
 def shard_set_of(service: str, agents: Iterable[AgentRecord]) -> str:
-    """Return the service's shard set, or an empty string. Where no agent tells, as those of 0.8 do not, it is one of the same name."""
+    """Return the service's shard set, or an empty string. If no caller reports one, it is one of the same name."""
     found = ""
     for record in agents:
         for name, used in record.report.shard_sets.items():

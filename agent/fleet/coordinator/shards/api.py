@@ -11,7 +11,6 @@ from agent.core.placement.slots import SLOTS, slot_of
 from agent.core.schema import TEXT, Named, Schema, request_schema
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import check_etag, read_body
-from agent.fleet.coordinator.migrations import OVERRIDE_NAMES, SHARD_POLICY_NAMES
 from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.shards.assigner import ShardsPart
 from agent.fleet.coordinator.shards.controller import ShardController
@@ -107,7 +106,7 @@ class ShardRoutes:
         "PUT", "/v1/shards/{set}/policy", "operator", "Set the placement policy", _POLICY, errors=(400, 412), parameters=_SET, body=_POLICY
     )
     async def policy(self, request: web.Request) -> web.Response:
-        update = await read_body(request, PolicyUpdate, SHARD_POLICY_NAMES)
+        update = await read_body(request, PolicyUpdate)
         for namespace in update.namespaces or ():
             if not NAMESPACE.fullmatch(namespace):
                 raise bad("namespaces", namespace, "the name of a Kubernetes namespace")
@@ -162,7 +161,7 @@ class ShardRoutes:
         body=_OWNER,
     )
     async def agent(self, request: web.Request) -> web.Response:
-        body = await read_body(request, AgentOrder, OVERRIDE_NAMES)
+        body = await read_body(request, AgentOrder)
         agent = request.match_info["agent"]
         async with self._part.decision_lock:
             overrides = await self._part.set_override(self._controller(), agent, body.drained, body.removed, caller(request).name)

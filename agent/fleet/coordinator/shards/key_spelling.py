@@ -1,4 +1,7 @@
-"""Decides how a set's owners hash keys. Agents of 0.8 hash a key as it is spelled, so a set decodes keys only while it has none of them."""
+"""Brings a shard set whose map still hashes keys as they are spelled to decoded keys.
+
+A stored map may be `raw`, and a coordinator of 0.9 starts one so if an owner has not reported yet.
+"""
 
 from collections.abc import Collection
 
@@ -10,12 +13,11 @@ def next_keys(known: ShardMap | None, reported: Collection[tuple[Keys | None, in
 
     `reported` has each live owner's `keys` and map version. `is_complete` means that no other agent may be serving a slice.
     """
-    wanted: Keys = "decoded" if all(keys is not None for keys, _ in reported) else "raw"
-    if known is None:
-        return wanted
+    if known is None or known.keys == "decoded":
+        return "decoded"
     if not is_complete or not reported:
         return known.keys
-    if known.mode != "exclusive" or known.keys == wanted:
-        return wanted
-    has_drained = all(keys is None or (keys == "held" and version == known.version) for keys, version in reported)
-    return wanted if known.keys == "held" and has_drained else "held"
+    if known.mode != "exclusive":
+        return "decoded"
+    has_drained = all(keys == "held" and version == known.version for keys, version in reported)
+    return "decoded" if known.keys == "held" and has_drained else "held"

@@ -49,7 +49,7 @@ class Owner(Struct, frozen=True):
     canary: str = ""
     """The version's name, if the owner gets slices only through a rollout."""
     keys: Keys | None = None
-    """See `ShardReport`. Also None until the agent has reported."""
+    """See `ShardReport`. None until the agent has reported."""
 
     @property
     def is_live(self) -> bool:
@@ -212,7 +212,7 @@ class ShardPlanner:
         is_complete = sure and not has_silent_owner and all(owner.started_at for owner in live)
         keys = next_keys(self.map, [(owner.keys, owner.held.version) for owner in live], is_complete)
         hosts = {owner.member.address.rpartition(":")[0].strip("[]") for owner in live}
-        relayers = tuple(sorted(hosts)) if keys != "raw" else ()
+        relayers = tuple(sorted(hosts))
         found = ShardMap(self.name, policy.mode, version, places, rows, policy.hold, policy.drain, keeps, keys=keys, relayers=relayers)
         return replace(found, canary=canary, joined=self._joined(), is_default=not self.has_policy)
 
@@ -251,8 +251,6 @@ class ShardPlanner:
         """
         live = [owner for owner in owners.values() if owner.is_live and self.admits(owner)]
         known = {place.id for place in self.map.places} if self.map is not None else set()
-        if self.map is not None and self.map.keys != "raw":  # an agent that cannot decode keys waits until the others have stopped to
-            live = [owner for owner in live if owner.keys is not None or owner.member.id in known] or live
         flapping = self._flapping(wall) - known
         up = [owner for owner in live if owner.up and owner.member.id not in flapping]
         up = up or [owner for owner in live if owner.member.id in known] or live

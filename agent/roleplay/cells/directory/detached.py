@@ -25,8 +25,6 @@ from agent.roleplay.cells.names import key_of_chat, name_in
 _DETACH: Final = Operation("cells.detached.add", str, bool)
 _HAS_ANY: Final = Operation("cells.detached.exist", str, bool)
 _LEARN: Final = Operation("cells.detached.learn", tuple[int, dict[str, Home]], bool)
-_CHECK_OWNERS: Final = Operation("cells.detached.check_owners", float, bool)
-_CHECK_OWNER: Final = Operation("cells.detached.check_owner", list[int], bool)
 
 
 async def has_detached_chats(cell: Cell, home: str, prefix: str, deadline: float) -> bool:
@@ -47,11 +45,6 @@ async def send_detached_chats(cell: Cell, prefix: str, target: str) -> None:
             return
 
 
-async def _confirm_support(query: object, peer: str) -> bool:
-    """An owner of 0.8.0 detaches a chat only once every cell and owner has answered this."""
-    return True
-
-
 class DetachedChats:
     """Handles the operations above."""
 
@@ -61,8 +54,6 @@ class DetachedChats:
         cell.forwarder.handle(_DETACH, self._detach_here)
         cell.forwarder.handle(_HAS_ANY, self._has_any_here)
         cell.forwarder.handle(_LEARN, self._learn_here)
-        cell.forwarder.handle(_CHECK_OWNERS, _confirm_support)
-        cell.forwarder.handle(_CHECK_OWNER, _confirm_support)
 
     async def request(self, chat: str, timeout_s: float) -> None:
         """Have the home region detach a chat."""

@@ -196,12 +196,6 @@ class MemoryApi:
 
 
 async def _has_fact(calls: PersonaCalls, user: str, fact: str) -> bool:
-    """The listed facts come first, because an owner that runs 0.8 cannot look up an ID."""
-    listed = await _facts(calls, user, LISTED_MAX + 1)
-    if any(one.id == fact for one in listed):
-        return True
-    if len(listed) <= LISTED_MAX:
-        return False
     found = await calls.query(_Memories, "personas.recall", RecallQuery(user=user, id=fact))
     return bool(found.memories)
 

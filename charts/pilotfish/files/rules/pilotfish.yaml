@@ -36,7 +36,7 @@ groups:
   - record: pilotfish:requests:rate5m
     expr: pilotfish:requests:increase_5m / 300
   - record: pilotfish:first_byte:rate5m
-    expr: sum by (job, namespace, workload, service, le) (rate(pilotfish_first_byte_seconds_bucket{service!="shard_owners"}[5m]) or on (job, instance, service) rate(pilotfish_request_duration_seconds_bucket{service!="shard_owners"}[5m]))
+    expr: sum by (job, namespace, workload, service, le) (rate(pilotfish_first_byte_seconds_bucket{service!="shard_owners"}[5m]))
   - record: pilotfish:latency:p50_5m
     expr: histogram_quantile(0.5, pilotfish:first_byte:rate5m) >= 0
   - record: pilotfish:latency:p99_5m
@@ -152,7 +152,7 @@ groups:
       description: Prometheus cannot scrape the agent or coordinator. The application's outbound requests may be failing. Check that the process is running, and read the end of its log. `pilotfish fleet agents` shows whether it still reports to the coordinator.
       runbook_url: docs/operations/alerts.md#pilotfishagentdown
   - alert: PilotfishNoHealthyEndpoint
-    expr: sum by (job, namespace, workload, service) (pilotfish_endpoints_available or on (job, instance, service) pilotfish_endpoint_usable * pilotfish_endpoint_healthy) == 0 or (sum by (job, namespace, workload, service) (rate(pilotfish_local_responses_total{flag="UH"}[5m])) > 0 unless on (job, namespace, workload, service) (pilotfish_endpoints_available or pilotfish_endpoint_usable))
+    expr: sum by (job, namespace, workload, service) (pilotfish_endpoints_available) == 0 or (sum by (job, namespace, workload, service) (rate(pilotfish_local_responses_total{flag="UH"}[5m])) > 0 unless on (job, namespace, workload, service) pilotfish_endpoints_available)
     for: 1m
     labels:
       severity: page

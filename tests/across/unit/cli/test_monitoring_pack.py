@@ -110,7 +110,7 @@ def test_invalid_latency_objective_is_refused(latency: str) -> None:
 
 
 COUNT = 'pilotfish_request_duration_seconds_count{service="web",instance="a",outcome="%s",code="%s"}'
-BUCKET = 'pilotfish_request_duration_seconds_bucket{service="web",instance="a",outcome="miss",code="2xx",le="%s"}'
+BUCKET = 'pilotfish_first_byte_seconds_bucket{service="web",instance="a",le="%s"}'
 FAILED = 'pilotfish_requests_failed_total{service="web",instance="a",reason="%s"}'
 FIRST_BYTE = 'pilotfish_first_byte_seconds_bucket{service="quick",instance="a",le="%s"}'
 TCP = 'pilotfish_tcp_connections_total{service="%s",instance="a",result="%s"}'
@@ -186,16 +186,7 @@ FIRES: list[tuple[list[str], dict[str, str]]] = [
     ),
     (BUDGET, {COUNT % ("miss", "5xx"): "0+60x240", COUNT % ("miss", "2xx"): "0+600x240"}),
     (["PilotfishAgentDown"], {'up{job="pilotfish",instance="a"}': "0x240"}),
-    *(
-        (
-            ["PilotfishNoHealthyEndpoint"],
-            {
-                'pilotfish_endpoint_usable{service="web",endpoint="x"}': f"{usable}x240",
-                'pilotfish_endpoint_healthy{service="web",endpoint="x"}': f"{healthy}x240",
-            },
-        )
-        for usable, healthy in ((0, 1), (1, 0))
-    ),
+    (["PilotfishNoHealthyEndpoint"], {'pilotfish_endpoints_available{service="web",instance="a"}': "0x240"}),
     (["PilotfishNoHealthyEndpoint"], {'pilotfish_local_responses_total{service="web",flag="UH",instance="a"}': "0+60x240"}),
     (["PilotfishConfigurationRefused"], {'pilotfish_config_last_reload_successful{instance="a"}': "0x240"}),
     (["PilotfishFailurePredicted"], {'pilotfish_predicted_failure_seconds{signal="memory",instance="a"}': "500x240"}),
@@ -309,7 +300,7 @@ SELDOM = {COUNT % ("miss", "2xx"): "0+1x240", COUNT % ("miss", "5xx"): "0x220 1x
 
 ONE_ALONE = {
     'pilotfish_local_responses_total{service="web",flag="UH",instance="a"}': "0+60x240",
-    'pilotfish_endpoint_usable{service="web",endpoint="x",instance="b"}': "1x240",
+    'pilotfish_endpoints_available{service="web",instance="b"}': "1x240",
 }
 """Other agents have an endpoint."""
 

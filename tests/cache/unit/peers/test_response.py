@@ -5,10 +5,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cache.http.config import CachePolicy, TtlOverride
+from agent.cache.http.config import CachePolicy
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import age_seconds
-from agent.cache.http.storability import decide_storage, is_offered_for_sharing, make_entry
+from agent.cache.http.storability import decide_storage, make_entry
 from agent.cache.peers.core import response
 from agent.cache.peers.core.response import Copy, Unreadable, is_shareable
 from agent.core.http.head import parse_request_head, parse_response_head
@@ -109,21 +109,8 @@ def test_fields_that_would_break_a_message_are_refused():
         response.decode(b"R" + msgspec.msgpack.encode(msgspec.structs.replace(written, reason=b"OK\r\nX: y")))
 
 
-@pytest.mark.parametrize(
-    ("lines", "policy", "is_offered"),
-    [
-        ([b"Cache-Control: max-age=60"], {}, True),
-        ([b"CDN-Cache-Control: max-age=60"], {}, True),
-        ([b"Expires: Tue, 14 Nov 2023 23:00:00 GMT"], {}, True),
-        ([b"Cache-Control: public"], {"ttl_default": 60.0}, True),
-        ([], {"ttl_default": 60.0}, False),
-        ([b"Last-Modified: Tue, 14 Nov 2000 23:00:00 GMT"], {}, False),
-        ([b"Cache-Control: max-age=0"], {"ttl": (TtlOverride(ttl=60.0),)}, False),
-    ],
-)
-def test_a_copy_from_an_older_agent_is_judged_by_its_headers(lines, policy, is_offered):
-    data = response.encode(entry_of(*lines, policy=CachePolicy(**policy)), NOW)
+def test_a_copy_that_an_earlier_release_has_left_is_recognized():
+    data = response.encode(entry_of(b"Cache-Control: max-age=60"), NOW)
     assert back(data).knows_credentials
     older = back(data[:1] + msgspec.msgpack.encode(msgspec.msgpack.decode(data[1:])[:-1]))
     assert not older.knows_credentials
-    assert is_offered_for_sharing(older.entry) == is_offered

@@ -84,8 +84,8 @@ def frame_of(message, group="documents.2"):
     [
         (Advertisement(), 0b00001),
         (Advertisement(1, joining=True), 0b01010),
-        (Advertisement(2, upgrades=True), 0b10100),
-        (Advertisement(2, joining=True, upgrades=True), 0b10110),
+        (Advertisement(2), 0b10000),
+        (Advertisement(2, joining=True), 0b10010),
     ],
 )
 def test_advertisement_keeps_its_wire_format(store, state):
@@ -95,8 +95,8 @@ def test_advertisement_keeps_its_wire_format(store, state):
     assert Advertisement.of(RegionEndpoint(state, 31)) == named
 
 
-def test_a_store_of_0_8_is_recognized_by_the_lowest_bit():
-    assert Advertisement.of(RegionEndpoint(0b10101, 31)) == Advertisement(2, "00000000001f", upgrades=True, runs_0_8=True)
+def test_advertisement_ignores_the_bit_that_0_9_sets_for_a_converted_store():
+    assert Advertisement.of(RegionEndpoint(0b10100, 31)) == Advertisement(2, "00000000001f")
 
 
 def test_new_network_has_not_settled():

@@ -52,9 +52,9 @@ def test_any_agent_routes_a_key_to_its_owner() -> None:
         status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"quarantine_window": "soon"})
         assert status == 400 and "quarantine_window" in str(refusal)
         status, refusal = ask(head, "PUT", f"/v1/shards/{SET}/policy", {"deadly_hosts": 8})
-        assert (status, refusal["detail"]) == (400, "deadly_hosts: this field is now called quarantine_crashes")
+        assert status == 400 and "unknown field `deadly_hosts`" in refusal["detail"]
         status, refusal = ask(head, "PUT", "/v1/shard-owners/web-1", {"buried": True})
-        assert (status, refusal["detail"]) == (400, "buried: this field is now called removed")
+        assert status == 400 and "unknown field `buried`" in refusal["detail"]
         assert ask(head, "GET", f"/v1/shards/{SET}")[1]["policy"]["quarantine_crashes"] == 3
         # An agent with an outdated map is given the owner.
         mine = next(f"/carts/{number}" for number in range(99) if fleet.get("front-1", f"/carts/{number}")["name"] == "web-1")

@@ -1,4 +1,4 @@
-"""One spelling for each shard key, and the change to it in a set that had owners of 0.8."""
+"""One spelling for each shard key, and the change to it in a set whose map has raw keys."""
 
 import pytest
 
@@ -42,15 +42,14 @@ def test_a_key_without_escapes_keeps_its_slot(head):
 @pytest.mark.parametrize(
     ("mode", "now", "reported", "is_complete", "expected"),
     [
-        ("exclusive", "raw", [("raw", 5), (None, 5)], True, "raw"),
         ("exclusive", "raw", [("raw", 5)], False, "raw"),
         ("exclusive", "raw", [("raw", 5)], True, "held"),
         ("exclusive", "held", [("held", 5), ("raw", 5)], True, "held"),
         ("exclusive", "held", [("held", 5), ("held", 3)], True, "held"),
         ("exclusive", "held", [("held", 5)], False, "held"),
         ("exclusive", "held", [("held", 5), ("held", 5)], True, "decoded"),
-        ("exclusive", "decoded", [("decoded", 5), (None, 0)], True, "held"),
-        ("exclusive", "held", [("held", 5), (None, 5)], True, "raw"),
+        ("exclusive", "decoded", [("decoded", 5), (None, 0)], True, "decoded"),
+        ("exclusive", "held", [("held", 5), (None, 5)], True, "held"),
         ("slices", "raw", [("raw", 5)], True, "decoded"),
     ],
 )

@@ -209,7 +209,7 @@ def test_a_cells_users_are_listed_in_pages(eu, monkeypatch):
     assert {eu.attempt("GET", "cells/eu/users", after=cursor).status for cursor in ("x", f"{PARTITIONS}/", "0/\0")} == {400}
 
 
-def test_messages_between_cells_stay_arrays_as_0_8_expects(eu):
+def test_messages_between_cells_stay_arrays_as_the_last_release_expects(eu):
     operations = [operation for name, (operation, _) in eu.cell.forwarder._handlers.items() if name.startswith("cells.")]
     types = {decode.__self__.type for one in operations for decode in (one.decode_query, one.decode_result)}
     _, schemas = json.schema_components(types)

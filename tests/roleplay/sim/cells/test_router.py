@@ -43,7 +43,7 @@ def test_a_request_uses_up_its_wait_before_its_timeout(elapsed_s, wait_s, timeou
     assert Routed("ann", Use.READ, 10, wait_s=3).after(elapsed_s) == Routed("ann", Use.READ, timeout_s, wait_s=wait_s)
 
 
-def test_uses_keep_the_numbers_that_0_8_sends():
+def test_uses_keep_the_numbers_that_the_last_release_sends():
     assert list(map(Use, range(4))) == [Use.READ, Use.WATCH, Use.WRITE, Use.AT_HOME]
 
 

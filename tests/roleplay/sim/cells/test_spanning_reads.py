@@ -7,7 +7,6 @@ import pytest
 from msgspec import json
 
 from agent.documents.api.subjects import ErasurePart
-from agent.runtime.api.errors import ApiError
 from tests.roleplay.sim.cells.world import about
 
 RECENT = "users/ann/conversations"
@@ -196,13 +195,3 @@ def test_a_token_finds_a_user_whom_her_former_home_no_longer_knows(world, ap, eu
     page = us.request("GET", RECENT, within=json.encode({"personas": ["mira"]}))
     assert len(ids(page)) == 1
     assert not page.get("degraded")
-
-
-def test_a_personas_erasure_is_refused_while_an_owner_cannot_tell_it_from_a_user(eu, us):
-    eu.say("ann/1", "hello")
-    for agent, status in ((eu, 409), (us, 503)):
-        with agent.intercepting("subject.knows_personas", AsyncMock(side_effect=ApiError(501, "not_implemented", "unknown operation"))):
-            assert eu.attempt("DELETE", "subjects/mira", persona="true").status == status
-        assert eu.texts("ann/1") == ["hello"]
-    eu.request("DELETE", "subjects/mira", persona="true")
-    assert eu.texts("ann/1") == []
