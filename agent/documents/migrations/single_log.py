@@ -144,7 +144,7 @@ def switch(database: Database) -> None:
     position = Position(revision=revision, log_end=revision, applied=clocks, erasures=clocks.get(ERASURES, EMPTY).seen)
     for partition in range(PARTITIONS):
         database.execute("INSERT INTO @positions VALUES (?, ?, ?)", partition, position.number, encode(position))
-    if _flag(database, UNDECIDED) is not None:  # an empty store is no reason for other replicas to convert themselves
+    if _flag(database, UNDECIDED) is not None:  # the store was empty, so nothing has been converted
         database.execute("DELETE FROM @flags WHERE name IN (?, ?)", UNDECIDED, UPGRADE)
     database.execute("DELETE FROM @flags WHERE name LIKE ?", f"{FlagPrefix.INDEX}%")
     database.execute("UPDATE @replica SET format = ?", formats.NUMBER)

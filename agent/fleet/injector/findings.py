@@ -16,7 +16,6 @@ from agent.fleet.injector.policy import Namespace, asks_for_protection, check_na
 from agent.fleet.injector.record import own_annotations, read_record, record_of
 from agent.fleet.kubernetes.reflector import Metadata, Resource
 
-_IDENTITY: Final = "PILOTFISH_IDENTITY"
 _KEPT_VARIABLES: Final = (constants.RECORD, constants.SAVED_ANNOTATIONS)
 
 
@@ -81,8 +80,7 @@ class RunningPod(Resource):
         for container in (*(spec.init_containers or ()), *(spec.containers or ())):
             if container.name == constants.AGENT:
                 environ = {variable.name: variable.value for variable in container.env or ()}
-                kept = _KEPT_VARIABLES if constants.RECORD in environ else (_IDENTITY,)
-                self.environ = {name: environ[name] for name in kept if name in environ}
+                self.environ = {name: environ[name] for name in _KEPT_VARIABLES if name in environ}
 
     @property
     def is_active(self) -> bool:

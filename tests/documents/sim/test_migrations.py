@@ -7,7 +7,7 @@ import pytest
 
 from agent.backup import store_reader
 from agent.documents.engine.jobs import Job, Phase
-from agent.documents.migrations import migration, peers, single_log
+from agent.documents.migrations import migration, single_log
 from agent.documents.storage import formats
 from agent.documents.storage.database import StorageError
 from agent.documents.storage.sqlite import FILE_NAME
@@ -76,7 +76,7 @@ def dump(database):
 def test_new_store_has_the_current_format(world):
     node = world.start("eu/1")
     assert node.database.query("SELECT format FROM replica") == [(formats.NUMBER,)]
-    assert not peers.has_converted(node.store.flags)
+    assert single_log.UPGRADE not in node.store.flags
 
 
 def test_requests_fail_with_the_progress_until_the_store_is_converted(world, old_store):
@@ -87,7 +87,7 @@ def test_requests_fail_with_the_progress_until_the_store_is_converted(world, old
     assert {outcome.results[0].code for outcome in outcomes} == {"catching_up"}
     assert node.engine.idle_s == 0.0
     assert_intact(finish(node))
-    assert peers.has_converted(node.store.flags) and not node.database.has_table("entries")
+    assert single_log.UPGRADE in node.store.flags and not node.database.has_table("entries")
 
 
 @pytest.mark.parametrize("flags", [(), ("upgrade",), ("undecided", "index saves")])
@@ -117,7 +117,7 @@ def test_kill_before_any_statement_loses_nothing(world, old_store, flags):
     assert kills > 100
     node = finish(begin(world, "eu/1"))
     assert_intact(node)
-    assert peers.has_converted(node.store.flags) is ("undecided" not in flags)
+    assert (single_log.UPGRADE in node.store.flags) is ("undecided" not in flags)
     assert not node.store.flags.keys() & {"undecided", "index saves"}
 
 

@@ -1,7 +1,6 @@
 """The cluster check's rules, on pods from the real injector. tests/across/kubernetes/test_check.py runs it against an API server."""
 
 import base64
-import dataclasses
 import datetime
 import time
 from unittest.mock import Mock
@@ -10,13 +9,11 @@ import msgspec
 import pytest
 
 from agent.cli.kubernetes_check.certificates import check_authority, check_serving_certificates
-from agent.cli.kubernetes_check.config_maps import check_config_maps
 from agent.cli.kubernetes_check.objects import Pods
 from agent.cli.kubernetes_check.pods import check_opt_outs, check_pods, follow_caller_lists
 from agent.cli.kubernetes_check.release import Release
 from agent.cli.kubernetes_check.scrapes import check_scrapes
 from agent.cli.kubernetes_check.services import check_services
-from agent.core.pod_environment import BASE_CONFIG_VARIABLE
 from agent.fleet.identity.authority import advance
 from agent.fleet.injector.certificates import issue
 from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
@@ -83,30 +80,6 @@ def test_pod_that_has_opted_out_of_its_namespaces_mtls_is_named_once(name, value
     assert not list(check_opt_outs(Pods([pod()]), {"shop"}, ()))
     assert not list(check_opt_outs(pods, {"shop"}, {found.object}))
     assert not list(check_services([service()], pods, {"shop"}, {found.object}))
-
-
-@pytest.mark.parametrize(
-    ("text", "gained"),
-    [
-        ("log: { level: debug }", "cluster, egress"),
-        ("egress: { unmatched: reject }", "cluster"),
-        ("", "cluster, egress"),
-        ("cluster: null", ""),
-        ("cluster: { name: own, plaintext: true }", ""),
-        ("cluster: [", ""),
-    ],
-)
-def test_pod_whose_config_map_will_be_merged_is_named(text, gained):
-    base = "cluster: { name: fleet, bind: '0.0.0.0:7946', plaintext: true }\n" + PASS_ALL
-    release = dataclasses.replace(RELEASE, agent_configs=(base, PASS_ALL))
-    kubectl = Mock(find=Mock(return_value={"data": {"pilotfish.yaml": text}}))
-    old = pod(config="own")
-    agent = Pods([old]).all[0].agent
-    agent["env"] = [variable for variable in agent["env"] if variable["name"] != BASE_CONFIG_VARIABLE]
-    found = list(check_config_maps(kubectl, release, Pods([old, pod(config="own"), pod()])))
-    assert [one.what.partition("also gets the chart's ")[2] for one in found] == ([gained] if gained else [])
-    assert all("`cluster: null`" in one.do and not one.grave for one in found)
-    kubectl.find.assert_called_once_with("configmap", "shop", "own")
 
 
 def test_only_a_namespace_with_mtls_must_serve_it():

@@ -172,7 +172,7 @@ def test_a_new_caller_list_needs_a_restart_only_if_the_agent_cannot_follow_it():
     assert findings(running, namespace) == {}
     agent = agent_of(running["spec"])
     agent["env"] = [variable for variable in agent["env"] if variable["name"] != "POD_PILOTFISH_RECORD"]
-    assert "allow-callers is unset, not /ns/shop/*" in findings(running, namespace)["RestartNeeded"]
+    assert "from an earlier release" in findings(running, namespace)["RestartNeeded"]
 
 
 @pytest.mark.parametrize(
