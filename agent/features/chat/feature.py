@@ -24,7 +24,7 @@ class ChatFeature(Feature):
     """None on a client, which forwards its requests and never imports their handlers."""
 
     async def start(self) -> None:
-        """It follows the store in the registry and adds its routes before it waits, so every forwarded request finds them."""
+        """It follows the store in the registry and adds its routes without waiting, so every forwarded request finds them."""
         agent = self.agent
         forwarder = agent.require(DOCUMENT_FORWARDER)
         routes = agent.require(DOCUMENT_ROUTES)
@@ -39,9 +39,6 @@ class ChatFeature(Feature):
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
-        if self._owner is not None and (refusal := await self._owner.migration.refusal()):
-            await self.stop()
-            raise OSError(refusal)
 
     def _embedder(self) -> Embedder | None:
         config = self.agent.settings.chat.embeddings

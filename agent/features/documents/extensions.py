@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from agent.roleplay.chat.extension import ChatExtension
 from agent.roleplay.chat.graph_items import GraphItemExtension
+from agent.roleplay.chat.migrations.extension import MigratingExtension
 from agent.roleplay.rooms.storage.extension import RoomExtension
 
-EXTENSIONS: Final = (ChatExtension(), RoomExtension(), GraphItemExtension())
+EXTENSIONS: Final = (MigratingExtension(), RoomExtension(), GraphItemExtension())

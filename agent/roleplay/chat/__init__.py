@@ -9,7 +9,6 @@ Each package imports only those before it in this table.
 | `conversations` | Stores messages with their alternatives and branches |
 | `replies` | Holds a reply while it is streamed, and brings its tokens to watchers |
 | `indexes` | Defines the stored index rows, and keeps them in step with each change |
-| `migrations` | Converts and reads what earlier releases have stored |
 | `memories` | Stores and recalls lore and memories |
 | `embeddings` | Computes and caches the vectors for search by meaning |
 | `search` | Indexes messages, and gathers the context for a prompt |
@@ -19,6 +18,7 @@ Each package imports only those before it in this table.
 | `characters` | Stores the characters that a backend defines, and finds the one behind a model's name |
 | `completions` | Serves personas as models, in OpenAI's format |
 | `memory_page` | Lets users see, pin and forget what a persona remembers |
+| `migrations` | Converts and reads what earlier releases have stored. Only the code that starts chat or opens the store imports it |
 
 The modules beside them connect these to the document store: `endpoints` declares the routes, and `extension` the store's hooks.
 """

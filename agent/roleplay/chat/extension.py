@@ -15,8 +15,7 @@ from agent.documents.keys import DocumentKey, persona_in
 from agent.roleplay.chat.conversations import branches
 from agent.roleplay.chat.indexes import message_index, vector_rows
 from agent.roleplay.chat.indexes.memory_model import is_memory, section_key
-from agent.roleplay.chat.migrations.first_layout import is_vacated, unmoved_conversations
-from agent.roleplay.chat.migrations.indexes import MigratingIndex, hidden_conversations
+from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, ownership
 from agent.roleplay.chat.personas.layout import LAYOUTS
 from agent.roleplay.chat.personas.model import COLLECTION
@@ -58,7 +57,7 @@ def _folded(key: DocumentKey, parts: list[Rendered]) -> list[Rendered]:
 
 class ChatExtension(Extension):
     watchers = MappingProxyType({"documents.get": PersonaWatcher, "conversations.changes": ConversationWatcher})
-    indexes = MappingProxyType({COLLECTION: MigratingIndex})
+    indexes = MappingProxyType({COLLECTION: PersonaIndex})
     layouts = LAYOUTS
 
     owns = staticmethod(ownership.owns)
@@ -70,13 +69,15 @@ class ChatExtension(Extension):
             return ownership.documents_of_persona(replica, persona)
         if COLLECTION not in replica.clocks:
             return []
-        names = ownership.persona_documents(replica, subject)
-        names += unmoved_conversations(replica, subject) + hidden_conversations(replica, subject)
-        keys = {DocumentKey(COLLECTION, name) for name in names}
+        keys = {DocumentKey(COLLECTION, name) for name in self.candidates(replica, subject)}
         return [key for key in keys if ownership.owns(subject, key)]
+
+    def candidates(self, replica: Replica, user: str) -> list[str]:
+        """Return the IDs among which are those of the user's documents."""
+        return ownership.persona_documents(replica, user)
 
     def drop_derived(self, replica: Replica, key: DocumentKey) -> bool:
         return key.collection == COLLECTION and (message_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
-        return key.collection != COLLECTION or not (is_vacated(key) or branches.hides_any(document, added))
+        return key.collection != COLLECTION or not branches.hides_any(document, added)

@@ -17,6 +17,7 @@ from agent.roleplay.chat.handlers.user_chats import UserChatApi
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories
 from agent.roleplay.chat.migrations.gate import Migration
+from agent.roleplay.chat.migrations.story_names import StoryNames
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.relationships import Relationships
 from agent.roleplay.chat.replies import token_batches
@@ -45,11 +46,11 @@ class ChatOwner:
     ) -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
-        self.migration = Migration(store, scanner)
+        migration = Migration(store, scanner)
         self.admission = Admission()
         is_overloaded = self.admission.is_overloaded
         searches = Searches(requests, scanner, embedder, self.admission)
-        background_work = self.migration.run(), searches.messages.rebuild(is_overloaded), searches.run()
+        background_work = migration.run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder
         if embedder is not None:
@@ -66,7 +67,7 @@ class ChatOwner:
         conversations = ConversationApi(requests, scanner, self._replies, searches.chats)
         reaches = Reaches(completions, routes)
         service.change_listeners.append(reaches.on_commit)
-        context = ContextApi(requests, searches, recall, reaches.find)
+        context = ContextApi(requests, searches, recall, reaches.find, StoryNames(service).lookalikes)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
             "context": context,
@@ -78,9 +79,9 @@ class ChatOwner:
         """The objects that `endpoints` names."""
 
     def _start_qdrant(self, requests: ChatRequests) -> QdrantIndex:
-        from agent.roleplay.chat.memories.qdrant import QdrantIndex
+        from agent.roleplay.chat.migrations.qdrant import MigratingQdrantIndex
 
-        index = QdrantIndex(requests.service, requests.config)
+        index = MigratingQdrantIndex(requests.service, requests.config)
         requests.service.copies_are_current = index.has_followed
         self._tasks.append(asyncio.create_task(index.run()))
         return index

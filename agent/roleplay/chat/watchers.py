@@ -16,8 +16,8 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.core import folding
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations.changes import Delta
-from agent.roleplay.chat.migrations.first_layout import watched_partitions
 from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas.layout import LAYOUT
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
@@ -81,7 +81,9 @@ class PersonaWatcher(Watcher):
     def _partitions_of(cls, topic: Topic) -> Iterable[int]:
         if topic.collection != COLLECTION:
             return super()._partitions_of(topic)
-        return ids.ALL_PARTITIONS if topic.is_prefix else watched_partitions(DocumentKey(COLLECTION, topic.name))
+        if topic.is_prefix:
+            return ids.ALL_PARTITIONS
+        return [LAYOUT.locate(DocumentKey(COLLECTION, topic.name)).partition]
 
 
 class ConversationWatcher(PersonaWatcher):

@@ -16,8 +16,8 @@ from agent.documents.keys import DocumentKey
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
 from agent.roleplay.chat.conversations.changes import ConversationChanges
-from agent.roleplay.chat.migrations.first_layout import is_vacated
 from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas.layout import LAYOUT
 from agent.roleplay.chat.personas.model import COLLECTION as PERSONAS
 from agent.roleplay.events.conversation_scan import ConversationScan
 
@@ -141,7 +141,7 @@ class Events:
     async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
         built = await self._build(key, after, delivered, everything=everything)
-        if not is_vacated(key) and not await self._is_in_other_cell(key):
+        if LAYOUT.locate(key) == key and not await self._is_in_other_cell(key):
             return built
         # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
         # record them as delivered, and their new place would not send them either.

@@ -208,6 +208,8 @@ PASSED = {
     "agent.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
 """Changes that are compatible after all, with the reason."""
+RETIRED = (".layout.MoveRequest", ".mover.MoveRequest")
+"""The ends of the names of messages that were never stored, and that the last release does not send."""
 
 
 @pytest.mark.parametrize("file", sorted(FORMS.glob("*.json")), ids=lambda file: str(file.stem))
@@ -218,7 +220,7 @@ def test_formats_are_compatible_with_earlier_builds(file: Path) -> None:
         name = name_today(old_name, present)
         if old["array"]:
             old["fields"] = [[RENAMED_FIELDS.get(field, field), *rest] for field, *rest in old["fields"]]
-        if name in PASSED:
+        if name in PASSED or old_name.endswith(RETIRED):
             continue
         why = complaint(old, form(present[name])) if name in present else "is gone, and earlier builds write it"
         if why:

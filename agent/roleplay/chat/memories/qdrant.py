@@ -33,7 +33,6 @@ from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.indexes import memory_model
 from agent.roleplay.chat.indexes.memory_model import StoredMemory
-from agent.roleplay.chat.migrations.shared_memories import is_shared_document
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.runtime.api.errors import NO, ApiError
@@ -321,6 +320,6 @@ class QdrantIndex:
         removed: list[models.ExtendedPointId] = [point_id for point_id in changed_ids if point_id not in kept]
         if removed:
             self._client.delete(collection, removed)
-        for key in changed:
-            if is_shared_document(key):
-                self._client.delete(collection, _having(owner=_uuid(key.id)))
+
+    def _delete_owned(self, collection: str, owner: str) -> None:
+        self._client.delete(collection, _having(owner=_uuid(owner)))

@@ -35,12 +35,6 @@ def is_vacated(key: DocumentKey) -> bool:
     return not ids.is_spread(key.id) and bool(ids.conversation_name(key))
 
 
-def watched_partitions(public_key: DocumentKey) -> list[int]:
-    """Where a document may be. A client has no store to tell it that its owners run 0.8.0 and still have the first layout."""
-    home = ids.home_partition(ids.conversation_name(public_key) or public_key.id)
-    return list(dict.fromkeys([home, public_key.partition]))
-
-
 def unmoved_conversations(replica: Replica, user: str) -> list[str]:
     """The IDs of the user's conversations in their former places, while those may hold text. This visits every persona."""
     progress = move_progress(replica.store.flags, replica.partition)

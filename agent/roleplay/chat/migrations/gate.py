@@ -18,12 +18,6 @@ from agent.runtime.ticks import next_tick
 POLL_S: Final = 0.1
 SWEEP_INTERVAL_S: Final = 1.0
 REPORT_INTERVAL_S: Final = 5.0
-PATIENCE_S: Final = 5.0
-"""How long the other replicas have to show that they have spread their personas, and gossip to drop an agent that has stopped."""
-_REFUSAL: Final = (
-    "agents of 0.8.0 serve personas that are not spread by user: {}; "
-    "return this agent to 0.8.0 and run `pilotfish documents spread-personas` there, or stop all agents and then start this version"
-)
 
 
 class Migration:
@@ -51,45 +45,27 @@ class Migration:
             detail = "the personas of an earlier release are being migrated; the agent's log shows the progress"
             raise ApiError(503, "catching_up", detail, NO) from None
 
-    # -- agents of 0.8.0
-
-    def _has_only_first_layout(self) -> bool:
-        state = self._service.state
-        return state.has_received(COLLECTION) and not state.has_received(InternalCollection.PERSONA_LAYOUT)
-
-    async def refusal(self) -> str:
-        """Why the agent must not start, and what the operator can do. Empty unless an agent of 0.8.0 serves the first layout.
-
-        It waits for gossip only if this store has that layout too.
-        """
-        network = self._service.network
-        deadline = self._requests.loop.time() + PATIENCE_S
-        while network is not None and self._has_only_first_layout():
-            if network.has_settled:
-                peers = sorted(name for name, agent in network.agents.items() if agent.store.runs_0_8)
-                if not peers:
-                    break
-                if self._requests.loop.time() > deadline:
-                    return _REFUSAL.format(", ".join(peers[:10]))
-            await next_tick(POLL_S)
-        return ""
-
-    # -- the migration
-
     async def run(self) -> None:
-        """Migrate, and then keep moving what arrives in the first layout. Runs until cancelled."""
+        """Migrate, and then sleep until a partition opens or old data may have arrived. Runs until cancelled."""
         service = self._service
         await service.wait_for(lambda: service.has_joined, None)
-        if refusal := await self.refusal():  # a new replica has only now received the personas
-            service.on_refused(refusal)
-            return
         if self._pending_partitions():
+            await self._wait_for_gossip()
             await self._migrate()
         del self._requests.migrating[COLLECTION]
         self._is_done.set()
         while True:
+            await self._mover.wait_until_due()
             await next_tick(SWEEP_INTERVAL_S)
             await self._mover.sweep_all()
+
+    async def _wait_for_gossip(self) -> None:
+        """Give an agent that has joined members of an unsupported release the time to exit, before it changes their layout."""
+        network = self._service.network
+        while network is not None and not network.has_settled:
+            if self._service.state.has_received(InternalCollection.PERSONA_LAYOUT):
+                return
+            await next_tick(POLL_S)
 
     def _pending_partitions(self) -> list[int]:
         state = self._service.state

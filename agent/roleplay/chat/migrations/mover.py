@@ -1,9 +1,10 @@
 """Moves documents out of the personas' own partitions.
 
-A sweep follows each partition's change feed. It goes on after the migration, since a replica that was cut off may still bring writes
-in the first layout.
+A sweep follows a partition's change feed to its end. The partition is then left alone until it opens again, or old data may have
+arrived: a replica that was cut off, restored or is still migrating can bring writes in the first layout at any time.
 """
 
+import asyncio
 from contextlib import suppress
 from functools import partial
 from itertools import compress
@@ -19,14 +20,12 @@ from agent.documents.interface.routes import Requests
 from agent.documents.interface.scans import Reader, Scanner, id_scans
 from agent.documents.interface.service import Changed, NotOwnerError, State
 from agent.documents.keys import DocumentKey
-from agent.documents.stored_names import InternalCollection
 from agent.roleplay.chat.indexes import memory_model
 from agent.roleplay.chat.migrations import parcels
-from agent.roleplay.chat.migrations.first_layout import MoveProgress, move_progress, progress_flag
+from agent.roleplay.chat.migrations.first_layout import MoveProgress, is_vacated, move_progress, progress_flag
 from agent.roleplay.chat.migrations.parcels import Parcel
 from agent.roleplay.chat.migrations.shared_memories import is_shared_document, split_some
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.personas.layout import record_layout
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.runtime.api.errors import ApiError
 
@@ -39,16 +38,6 @@ class Shipment(Struct, frozen=True, array_like=True):
     parcels: list[Parcel]
 
 
-class MoveRequest(Struct, frozen=True, array_like=True):
-    """An owner of 0.8.0 asks the owner of a persona's partition to move the documents that a request needs."""
-
-    partition: int
-    documents: list[str]
-    user: str = ""
-
-
-_MOVE: Final = Operation("personas.move", MoveRequest, bool)
-"""Returns whether the whole partition has been moved."""
 _INSTALL: Final = Operation("personas.install", Shipment, bool)
 
 
@@ -64,29 +53,19 @@ class Mover:
         """Of the partitions that this agent owns."""
         self._saved: dict[int, MoveProgress] = {}
         self._has_caught_up = False
-        self._untouched: set[int] = set()
-        """The partitions in which no document of the first layout has changed since a sweep began that reached the end."""
+        self._swept: set[int] = set()
+        """The partitions that no old data can have reached since a sweep began that came to the end."""
+        self._became_due = asyncio.Event()
         self._service.change_listeners.append(self._on_changes)
-        requests.forwarder.handle(_MOVE, self._move_requested)
         requests.forwarder.handle(_INSTALL, self._install)
 
     # -- moving
 
-    async def _move_requested(self, request: MoveRequest, peer: str) -> bool:
-        if not self._service.serves(request.partition):
-            raise NotOwnerError
-        if self._progress.get(request.partition, MoveProgress()).is_complete:
-            return True
-        if request.documents:
-            await self._catch_up()
-            await self._move(request.partition, [DocumentKey(COLLECTION, name) for name in request.documents], request.user)
-        return False
-
-    async def _move(self, partition: int, sources: list[DocumentKey], user: str = "") -> None:
+    async def _move(self, partition: int, sources: list[DocumentKey]) -> None:
         """Returns once the sources hold nothing that belongs elsewhere."""
         service = self._service
         needs = [Need(source) for source in sources]
-        pack = partial(parcels.pack, sources=sources, user=user, others=service.replicas)
+        pack = partial(parcels.pack, sources=sources, others=service.replicas)
         while packed := await service.on_replica(partition, pack, need=needs, fresh=True):
             targets = {parcel.partition for parcel in packed}
             deadline = self._requests.loop.time() + INSTALL_S
@@ -111,21 +90,33 @@ class Mover:
 
     # -- the sweep
 
+    def _is_due(self) -> bool:
+        state = self._service.state
+        return not self._swept.issuperset(state.owned) and state.has_received(COLLECTION) and self._service.has_joined
+
+    async def wait_until_due(self) -> None:
+        """Sleep until a partition needs a sweep."""
+        while not self._is_due():
+            self._became_due.clear()
+            await self._became_due.wait()
+
     async def sweep_all(self) -> None:
-        service = self._service
-        self._progress = {partition: progress for partition, progress in self._progress.items() if service.serves(partition)}
-        if service.has_joined and any(map(service.state.has_received, (COLLECTION, InternalCollection.PERSONA_LAYOUT))):
-            for partition in sorted(service.state.owned):
-                with suppress(ApiError, NotOwnerError):  # the service logs storage failures
-                    await self.sweep(partition)
+        self._progress = {partition: progress for partition, progress in self._progress.items() if self._service.serves(partition)}
+        if not self._is_due():
+            return
+        for partition in sorted(self._service.state.owned - self._swept):
+            with suppress(ApiError, NotOwnerError):  # the service logs storage failures
+                await self.sweep(partition)
 
     def _on_changes(self, changed: Changed | None, before: State) -> None:
-        if changed is None:
-            self._untouched.clear()
-            return
-        for key in changed:
-            if key.collection == COLLECTION and not ids.is_spread(key.id):
-                self._untouched.discard(key.partition)
+        state = self._service.state
+        if changed is None or state.owned != before.owned:
+            self._swept.clear()
+        for key in changed or ():
+            if key.collection == COLLECTION and _may_be_old(key, before, state):
+                self._swept.discard(key.partition)
+        if self._is_due():
+            self._became_due.set()
 
     def _is_sweeper(self) -> bool:
         """Two replicas would store everything twice, so the others wait for the reachable one with the lowest ID."""
@@ -139,17 +130,13 @@ class Mover:
         service = self._service
         if partition not in self._progress:
             self._progress[partition] = self._saved[partition] = await service.on_replica(partition, _load_progress)
-        if partition in self._untouched and self._progress[partition].is_complete:
-            end = service.state.positions[partition].revision
-            await self._advance(partition, replace(self._progress[partition], revision=end))
-            return
-        self._untouched.add(partition)
+        self._swept.add(partition)
         has_reached_end = False
         try:
             has_reached_end = await self._follow_feed(partition)
         finally:
             if not has_reached_end:
-                self._untouched.discard(partition)
+                self._swept.discard(partition)
 
     async def _follow_feed(self, partition: int) -> bool:
         """Returns whether it has reached the end."""
@@ -213,6 +200,18 @@ class Mover:
         self._progress[partition] = progress
 
 
+def _may_be_old(key: DocumentKey, before: State, after: State) -> bool:
+    """Whether a commit may have left data of the first layout in this document."""
+    if ids.is_spread(key.id):
+        return False
+    if is_vacated(key) or is_shared_document(key):
+        return True
+    # This replica writes only emotions and lore to the other documents, but another one may send relationships and users' memories.
+    earlier = before.clock(key.partition, COLLECTION).seen
+    later = after.clock(key.partition, COLLECTION).seen
+    return any(sequence != earlier.get(origin) for origin, sequence in later.items() if not origin.startswith(after.id))
+
+
 def _changed(reader: Reader, after: int) -> list[tuple[int, str]]:
     return id_scans.changed(reader, COLLECTION, after, PREFETCH_DOCUMENTS, first=ids.FIRST_PUBLIC)
 
@@ -232,8 +231,6 @@ def _load_progress(replica: Replica) -> MoveProgress:
 
 
 def _save_progress(progress: MoveProgress, replica: Replica) -> None:
-    if COLLECTION in replica.clocks:
-        record_layout(replica)  # even if nothing had to move, since 0.8.0 would otherwise go on in the first layout
     replica.store.set_flag(progress_flag(replica.partition), encode(progress).decode())
 
 

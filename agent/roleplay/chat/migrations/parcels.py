@@ -61,8 +61,8 @@ class Parcel(Struct, frozen=True, array_like=True):
         return {entry.subject, persona, persona_subject(persona), user_in(conversation)} - {""}
 
 
-def misplaced(key: DocumentKey, document: Document, user: str = "") -> Iterator[Parcel]:
-    """What a document of the first layout holds that belongs elsewhere. `user` selects one of a persona's relationships."""
+def misplaced(key: DocumentKey, document: Document) -> Iterator[Parcel]:
+    """What a document of the first layout holds that belongs elsewhere."""
     persona, section, name = ids.parse(key.id)
     if section == ids.CONVERSATIONS and name and document.entries:
         yield Parcel(key.id, ids.spread(key.id, name).id, list(document.entries.values()))
@@ -74,10 +74,9 @@ def misplaced(key: DocumentKey, document: Document, user: str = "") -> Iterator[
                 yield Parcel(key.id, ids.spread(key.id, stored.memory.user).id, entries, superseded)
     elif key.id == persona:
         relationships = document.field((ids.RELATIONSHIPS,)).children
-        selected = relationships.keys() & {user} if user else relationships.keys()
-        for other in selected:
-            shares = [_as_moved_share(entry) for entry in relationships[other].walk()]
-            yield Parcel(key.id, ids.relationship_key(persona, other).id, shares)
+        for user, scores in relationships.items():
+            shares = [_as_moved_share(entry) for entry in scores.walk()]
+            yield Parcel(key.id, ids.relationship_key(persona, user).id, shares)
 
 
 def _as_moved_share(entry: Entry) -> Entry:
@@ -88,12 +87,12 @@ def _as_moved_share(entry: Entry) -> Entry:
     return replace(entry, key=f"{entry.key}@{entry.since}") if entry.kind == Kind.COUNTER else entry
 
 
-def pack(replica: Replica, sources: list[DocumentKey], user: str, others: list[KnownReplica]) -> list[Parcel]:
+def pack(replica: Replica, sources: list[DocumentKey], others: list[KnownReplica]) -> list[Parcel]:
     """A bounded part of what these documents hold that belongs elsewhere."""
     parcels: list[Parcel] = []
     count = size = 0
     for key in sources:
-        for parcel in misplaced(key, replica.document(key), user):
+        for parcel in misplaced(key, replica.document(key)):
             taken = []
             for entry in sorted(parcel.entries, key=lambda entry: entry.id):
                 taken.append(entry)

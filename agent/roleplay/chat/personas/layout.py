@@ -20,7 +20,7 @@ _MARK_KEY: Final = DocumentKey(InternalCollection.PERSONA_LAYOUT, "")
 
 
 def record_layout(replica: Replica) -> None:
-    """Note in the partition's log, ahead of its first persona, that personas are stored by user. An agent of 0.8.0 looks for that."""
+    """Note in the partition's log, ahead of its first persona, that personas are stored by user."""
     if InternalCollection.PERSONA_LAYOUT not in replica.received:
         replica.write(_MARK_KEY, _MARK)
 

@@ -14,12 +14,11 @@ from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import guard_of
-from agent.documents.keys import check_name
+from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.memories.recall import Recall
-from agent.roleplay.chat.migrations.story_names import StoryNames
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
 from agent.roleplay.chat.personas.layout import ChatRequests
@@ -84,10 +83,21 @@ async def _topics(query: ContextQuery) -> list[Topic]:
     return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
 
 
+type Lookalikes = Callable[[list[DocumentKey]], Awaitable[set[DocumentKey]]]
+
+
 class ContextApi:
-    def __init__(self, requests: ChatRequests, searches: Searches, recall: Recall, reach_of: ReachOf = default_reach) -> None:
+    def __init__(
+        self,
+        requests: ChatRequests,
+        searches: Searches,
+        recall: Recall,
+        reach_of: ReachOf = default_reach,
+        lookalikes: Lookalikes | None = None,
+    ) -> None:
+        """`lookalikes` finds the chats that have a story's name, but belong to none."""
         self._reach_of = reach_of
-        self._story_names = StoryNames(requests.service)
+        self._lookalikes = lookalikes
         self._requests = requests
         self._service = requests.service
         self._search = searches.messages
@@ -229,7 +239,7 @@ class ContextApi:
     async def _quotable(self, corpus: Corpus, query: ContextQuery) -> Corpus:
         """Return the chats that the prompt may quote."""
         is_outside_stories = query.bytes and not query.story and query.remember in (None, "story")
-        lookalikes = await self._story_names.lookalikes(corpus.keys) if is_outside_stories else set()
+        lookalikes = await self._lookalikes(corpus.keys) if self._lookalikes and is_outside_stories else set()
         return corpus.only(lambda key: query.includes(ids.conversation_name(key)) or key in lookalikes)
 
     async def _corpus_for(self, statements: list[Statement], scope: Scope, query: ContextQuery) -> Corpus:

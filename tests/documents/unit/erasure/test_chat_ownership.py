@@ -8,7 +8,7 @@ from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.replication.core.positions import IndexState
 from agent.documents.stored_names import MarkerPath
-from agent.roleplay.chat.extension import ChatExtension
+from agent.roleplay.chat.migrations.extension import MigratingExtension
 from agent.roleplay.chat.migrations.first_layout import MoveProgress, move_progress, progress_flag
 from agent.roleplay.chat.migrations.indexes import restore_marker
 from agent.roleplay.chat.personas import ids
@@ -30,7 +30,7 @@ def write(node, key, edit=None):
 
 
 def documents_of(node, subject):
-    return run(node, lambda: {key for replica in node.store.replicas() for key in ChatExtension().documents_of(replica, subject)})
+    return run(node, lambda: {key for replica in node.store.replicas() for key in MigratingExtension().documents_of(replica, subject)})
 
 
 def markers(node, key):

@@ -163,7 +163,7 @@ def test_only_a_personas_documents_are_watched_in_every_partition(collection):
     assert [interest.partition for interest in interests] == list(expected)
 
 
-def test_a_conversation_is_watched_in_its_users_and_its_personas_partition():
+def test_a_conversation_is_watched_in_its_users_partition():
     topic = Topic("personas", "mira/conversations/ann/1", is_prefix=False)
     interests = ConversationWatcher.interests_of(watch_request(b"mira", conversation=b"ann/1"))
-    assert interests == (Interest(partition_of("ann"), topic), Interest(partition_of("mira"), topic))
+    assert interests == (Interest(partition_of("ann"), topic),)
