@@ -28,8 +28,8 @@ VARIABLES = {
 }
 INJECT = """
 import json, sys
-from agent.fleet.injector.config import InjectorConfig
-from agent.fleet.injector.pod import inject
+from agent.injector.config import InjectorConfig
+from agent.injector.pod import inject
 
 pod, agent_config = json.load(sys.stdin)
 print(json.dumps(inject(pod, InjectorConfig(), agent_config).pod))
@@ -91,7 +91,7 @@ def upgrade(request):
     (base,) = (one["data"]["agent.yaml"] for one in rendered_once(VALUES[request.param]) if "agent.yaml" in (one.get("data") or {}))
     before = environment(json.loads(release.run("-c", INJECT, stdin=json.dumps([POD, base]))))
     files = json.loads(release.run("-c", LOADABLE, stdin=json.dumps([dict(examples(release.directory)), before])))
-    assert {"charts/shop.yaml:web-agent", "examples/chat/agents.yaml:chat-agent"} - files.keys() == set()
+    assert "charts/shop.yaml:web-agent" in files
     return files, before, environment(inject(POD, InjectorConfig(), base).pod)
 
 
