@@ -29,10 +29,11 @@ PUBLIC_MODULES = (
     "sdk/pilotfish/distributed/__init__.py",
     "agent/hooks/*.py",
     "agent/cache/redis/cluster/*.py",
-    "agent/cache/redis/manager/*.py",
+    "agent/core/rediscluster/*.py",  # its place in 0.9.0
+    "agent/*/redis/manager/*.py",
 )
 """The modules that the manual imports or names."""
-REDIS_EXAMPLE = "agent/cache/redis/manager/__init__.py"
+REDIS_EXAMPLE = "agent/*/redis/manager/__init__.py"
 """The manual teaches the Redis manager's modules only through this docstring."""
 MANUAL = ("README.md", "docs/**/*.md", "charts/pilotfish/README.md", "sdk/README.md", "sdk/typescript/README.md", REDIS_EXAMPLE)
 PROTOCOL_WORDS = {"", "__name__", "__enter__", "__aenter__", "__iter__", "__aiter__", "get", "head", "put", "post", "patch", "delete"}
@@ -55,7 +56,7 @@ def declared_exports(root):
                     names.append(name)
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__").removeprefix("sdk.")
         if "redis" in module:
-            names = set(names) & set(WORD.findall((root / REDIS_EXAMPLE).read_text()))
+            names = set(names) & set(WORD.findall(next(root.glob(REDIS_EXAMPLE)).read_text()))
         exports[module] = [name for name in names if not name.startswith("_")]
     return exports
 
@@ -151,8 +152,12 @@ def load_record():
 
 
 def recorded_exports(record):
-    """The names to look up in each module, for `collect`."""
-    return {owner.removeprefix("module "): sorted(names) for owner, names in record.items() if owner.startswith("module ")}
+    """The names to look up in each module, for `collect`. They include the classes of which the manual shows only a method."""
+    exports = {owner.removeprefix("module "): set(names) for owner, names in record.items() if owner.startswith("module ")}
+    for module, names in exports.items():
+        prefix = f"python {module}."
+        names.update(owner.removeprefix(prefix).partition(".")[0] for owner in record if owner.startswith(prefix))
+    return {module: sorted(names) for module, names in exports.items()}
 
 
 def last_word(name):
