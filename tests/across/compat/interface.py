@@ -22,6 +22,7 @@ from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
 
 RECORD = Path(__file__).with_name("interface.txt")
+UPGRADE_PAGE = ROOT / "docs/operations/upgrading.md"
 PUBLIC_MODULES = (
     "sdk/pilotfish/__init__.py",
     "sdk/pilotfish/adapters/langgraph.py",
@@ -147,7 +148,11 @@ def collect(build, exports, recorded_owners=(), typescript=True):
 
 
 def load_record():
-    lines = RECORD.read_text().splitlines()
+    """The recorded names. Those of a module that the upgrade page lists as moved are expected at its new place."""
+    text = RECORD.read_text()
+    for old, new in re.findall(r"(?m)^\| `(agent\.[\w.]+)` \| `(agent\.[\w.]+)` \|$", UPGRADE_PAGE.read_text()):
+        text = text.replace(f" {old}.", f" {new}.")
+    lines = text.splitlines()
     return {owner: set(members) for owner, *members in (line.split("\t") for line in lines)}
 
 
@@ -186,7 +191,7 @@ def documented_interface(release):
 
 def without_upgrade_step(changes):
     """The changes whose name the upgrade page does not give in code font."""
-    code = re.findall(r"`([^`\n]+)`", (ROOT / "docs/operations/upgrading.md").read_text())
+    code = re.findall(r"`([^`\n]+)`", UPGRADE_PAGE.read_text())
     listed = {word for span in code for word in WORD.findall(span)}
     routes = {re.sub(r"{.*?}", "{}", span) for span in code}
 
