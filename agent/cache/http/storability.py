@@ -1,5 +1,6 @@
 """Decides whether a response is cacheable and builds its entry (RFC 9111 section 3)."""
 
+import re
 from typing import Final
 
 from agent.cache.eviction.miss_cost import weighted_cost
@@ -8,7 +9,6 @@ from agent.cache.http.credentials import CREDENTIALS, IDENTITY
 from agent.cache.http.directives import Directives, parse_cache_control, parse_targeted
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import HEURISTIC_STATUSES, Lifetime, initial_age, lifetime_of, stated_lifetime, window
-from agent.cache.http.tags import tags_of
 from agent.cache.http.vary import variant_of, vary_names
 from agent.core.http import fields as f
 from agent.core.http.dates import format_http_date, parse_http_date
@@ -22,6 +22,16 @@ _NEVER: Final = frozenset({206, 304})
 
 
 _DROPPED: Final = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.AGE | f.VIA | f.CACHE_STATUS | f.TRAILER
+_WORDS = re.compile(rb"[^\s]+")
+
+
+def tags_of(name: str, value: bytes) -> list[bytes]:
+    """Parse the purge tags that an origin has put in one field: ``Cache-Tag`` splits at commas, any other at white space."""
+    if name.lower() == "cache-tag":
+        words = [word.strip() for word in value.split(b",")]
+    else:
+        words = _WORDS.findall(value)
+    return [word for word in words if word]
 
 
 class Storage:

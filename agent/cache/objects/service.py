@@ -7,19 +7,20 @@ from functools import partial
 from time import time
 from typing import TYPE_CHECKING, Final
 
-from agent.cache.objects.arbiter import Arbiter
 from agent.cache.objects.codec import Zstd
 from agent.cache.objects.core import record as records
+from agent.cache.objects.core.affinity import named_regions
 from agent.cache.objects.core.config import ObjectsConfig
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.leases import Leases
-from agent.cache.objects.core.policy import resolve
+from agent.cache.objects.core.policy import LOCAL, resolve
 from agent.cache.objects.core.store import FRESH, Namespace, ObjectStore, name_of
 from agent.cache.objects.core.version import Version, covers
 from agent.cache.objects.fill_writer import FillWriter
 from agent.cache.objects.filling import Filler, FillRequest
 from agent.cache.objects.interfaces import (
     L1,
+    L3,
     MISS,
     Observer,
     Purged,
@@ -55,6 +56,44 @@ OTHER: Final = "other"
 """The metric label of unconfigured namespaces."""
 SWEEP_S: Final = 0.1
 SWEEP_BUDGET: Final = 100
+NO_PEERS: Final = "the cluster's agents have no common place to decide a conditional put: configure tiers.l2 or cluster.peers"
+NO_L3: Final = (
+    "the linked regions have no common place to decide a conditional put: "
+    "give the object the affinity `local` or this region's name, or store it in a shared tiers.l3"
+)
+JOIN_POLL_S: Final = 0.05
+JOIN_POLLS_MAX: Final = 40
+
+
+class Arbiter:
+    """Refuses a conditional put if the agents that can write its key have no common place to decide it.
+
+    Without a cluster, the agent knows of no other writer.
+    """
+
+    def __init__(self, region: str) -> None:
+        self._region = region
+        self.has_members: Callable[[], bool] = lambda: False
+        """Returns whether the cluster has another member that did not leave."""
+        self.has_joined: Callable[[], bool] = lambda: True
+        """Returns whether the agent has had the chance to learn of other members and regions."""
+        self.has_regions: Callable[[], bool] = lambda: False
+        """Returns whether objects are coherent with a linked region."""
+
+    async def wait_for_join(self, places: list[str]) -> None:
+        """An agent that has just started would take itself for the only writer. With an L3, that does not matter."""
+        for _ in range(JOIN_POLLS_MAX):
+            if L3 in places or self.has_joined():
+                return
+            await asyncio.sleep(JOIN_POLL_S)
+
+    def require_one_place(self, places: list[str], affinity: str) -> None:
+        """`places` names the namespace's tiers and peers. Raises Refused."""
+        if not places and self.has_members():
+            raise Refused("tier_unavailable", NO_PEERS)
+        is_decided_here = affinity == LOCAL or named_regions(affinity) == [self._region]
+        if L3 not in places and not is_decided_here and self.has_regions():
+            raise Refused("tier_unavailable", NO_L3)
 
 
 class ObjectService:

@@ -69,7 +69,7 @@ class Writer:
         self.leases = leases
         self.clock = HybridClock()
         self.recent_fills: OrderedDict[bytes, RecentFill] = OrderedDict()
-        """By `name_of`, the values that this agent has loaded last, oldest first (`agent.cache.objects.skew_repair`)."""
+        """By `name_of`, the values that this agent has loaded last, oldest first (`agent.cache.objects.coherence`)."""
         self.on_written: Written | None = None
         self.oracle: VersionOracle | None = None
         self.peers: PeerTier | None = None

@@ -19,6 +19,7 @@ from agent.cache.peers.core.messages import (
     HOTTEST,
     LOOKUP,
     OFFER,
+    OUTCOMES,
     RELEASE,
     STORED,
     PeerRequest,
@@ -28,8 +29,8 @@ from agent.cache.peers.core.messages import (
 )
 from agent.cache.peers.core.ring import Ring
 from agent.cache.peers.owner import CacheSpace, KeyOwner, Reply
-from agent.cache.peers.stats import PeerCacheStats
 from agent.cluster.gossip.facts import CacheSharing, encode
+from agent.core.histogram import Histogram
 from agent.core.host_port import Place
 from agent.runtime.task_set import TaskSet
 from agent.runtime.ticks import until_tick
@@ -46,6 +47,30 @@ TASKS_MAX: Final = 4_096
 """In-flight background messages to owners. Dropping one delays other agents by at most the lease duration."""
 COMPARE_TIMEOUTS: Final = 3
 """An owner waits for its witnesses twice before it responds."""
+BOUNDS_S: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
+
+
+class PeerCacheStats:
+    """Cumulative statistics of requests to peers."""
+
+    def __init__(self) -> None:
+        self.requests: dict[tuple[int, str], int] = {}
+        """Counts by (kind, outcome or failure reason)."""
+        self.latency: dict[int, Histogram] = {}
+        """Latency of answered requests by kind. FILL includes the wait for the lease holder."""
+        self.bytes_in = 0
+        self.bytes_out = 0
+
+    def count_request(self, kind: int, outcome: str) -> None:
+        self.requests[kind, outcome] = self.requests.get((kind, outcome), 0) + 1
+
+    def answered(self, kind: int, response: PeerResponse, seconds: float) -> None:
+        self.count_request(kind, OUTCOMES[response.outcome])
+        self.bytes_in += len(response.body)
+        histogram = self.latency.get(kind)
+        if histogram is None:
+            histogram = self.latency[kind] = Histogram(BOUNDS_S)
+        histogram.add(seconds)
 
 
 class PeerCache:

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from random import Random
+from time import monotonic
 from typing import Final
 
 from hiredis import ReplyError
@@ -15,7 +16,6 @@ from agent.cache.redis.breaker import CLOSED
 from agent.cache.redis.cluster.slots import SLOTS, key_slot
 from agent.cache.redis.config import TierConfig
 from agent.cache.redis.connection import Argument, Reply
-from agent.cache.redis.denials import Denials
 from agent.cache.redis.interfaces import TierError
 from agent.cache.redis.node import Node, classify_error
 from agent.cache.redis.node_pool import NodePool
@@ -27,6 +27,31 @@ REDIRECTIONS_MAX: Final = 8
 TRY_AGAIN_S: Final = 0.005
 BREAKS_MAX: Final = 3
 """Broken connections tolerated per call. All connections to a node can fail together, and a retry may use one not yet known to be dead."""
+RECENT_S: Final = 60.0
+"""How long a denial is reported. Watching for the command's next success would cost every call time."""
+_DENIED: Final = ("NOPERM", "ERR unknown command")
+
+
+class Denials:
+    """Remembers the commands that a tier's servers deny, which callers otherwise treat like any outage."""
+
+    def __init__(self) -> None:
+        self.on_denied: Callable[[str, str], None] = lambda command, error: None
+        """Called for a command that has not been denied recently."""
+        self._denied_at: dict[str, float] = {}
+
+    def note(self, command: object, error: str) -> None:
+        """Record an error reply, if an ACL or the provider has disabled the command."""
+        if not error.startswith(_DENIED):
+            return
+        name = command.decode() if isinstance(command, bytes) else str(command)
+        if name not in self.recent():
+            self.on_denied(name, error.partition(", with args")[0])  # the arguments are user data
+        self._denied_at[name] = monotonic()
+
+    def recent(self) -> list[str]:
+        since = monotonic() - RECENT_S
+        return sorted(name for name, denied_at in self._denied_at.items() if denied_at > since)
 
 
 class Client:

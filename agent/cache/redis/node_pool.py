@@ -6,17 +6,18 @@ repeatedly while a node is unhealthy.
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
+from itertools import cycle
 from random import Random
 from typing import Any, Final
 
 from agent.cache.redis.breaker import CLOSED
 from agent.cache.redis.cluster.slots import SLOTS, key_slot
 from agent.cache.redis.config import TierConfig
-from agent.cache.redis.connection import Connection
+from agent.cache.redis.connect import connect
+from agent.cache.redis.connection import Connection, Reply
 from agent.cache.redis.interfaces import FAILOVER_WINDOW_S, TierError
 from agent.cache.redis.node import Node
-from agent.cache.redis.sentinel_events import follow_failovers
 from agent.cache.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
 from agent.cache.redis.tracking import Tracker
 from agent.runtime.task_set import TaskSet
@@ -30,6 +31,39 @@ QUERIED_NODES_MAX: Final = 3
 NODES_MAX: Final = 1000
 """As the Redis Cluster specification advises."""
 PROBE_KEYS_MAX: Final = 100_000
+CHANNEL: Final = b"+switch-master"
+PING_S: Final = 2.0
+RETRY_S: Final = 1.0
+
+
+async def follow_failovers(config: TierConfig, sentinels: Sequence[Place], on_change: Callable[[Place], None]) -> None:
+    """Stay subscribed to one Sentinel until cancelled. `on_change` gets its address whenever the primary may have changed.
+
+    After a planned failover, the former primary accepts writes for seconds and gives no sign of it.
+    """
+    for sentinel in cycle(sentinels):
+        with contextlib.suppress(TierError):
+            await _follow(config, sentinel, on_change)
+        await asyncio.sleep(RETRY_S)
+
+
+async def _follow(config: TierConfig, sentinel: Place, on_change: Callable[[Place], None]) -> None:
+    """Raises TierError when the connection fails, as it does if the Sentinel denies the subscription."""
+
+    def on_push(connection: Connection, message: Reply) -> None:
+        is_failover = message[0] == b"message" and message[2].split()[:1] == [config.master.encode()]
+        if is_failover or message[0] == b"subscribe":  # one may have happened between two subscriptions
+            on_change(sentinel)
+
+    connection = await connect(config, *sentinel, sentinel=True)
+    try:
+        connection.on_push = on_push
+        connection.subscribe(CHANNEL)
+        while True:
+            await asyncio.sleep(PING_S)
+            await connection.call("PING", timeout_s=config.connect_timeout)
+    finally:
+        connection.close()
 
 
 class NodePool:

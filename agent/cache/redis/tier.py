@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 from secrets import randbelow
 from time import monotonic, perf_counter
-from typing import Final
+from typing import Final, Protocol
 
 from hiredis import ReplyError
 
@@ -35,14 +35,139 @@ from agent.cache.redis.interfaces import (
     Void,
     Wait,
 )
-from agent.cache.redis.lease_renewal import LeaseRenewer
 from agent.cache.redis.ledger_watch import LedgerWatch
-from agent.cache.redis.newest_stamps import NewestStamps
-from agent.cache.redis.scripts import LEASE, PUT, RELEASE, RISE, Script, wall_ms
+from agent.cache.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RENEW, RISE, Script, wall_ms
 from agent.cache.redis.stats import TierStats
+from agent.core.clocks import hybrid
 from agent.core.clocks.hybrid import physical_ms
 
 _RECORD_HEAD: Final = bytes((layout.MAGIC, layout.FORMAT, 0, 0))
+STEP_MS: Final = 1_000
+"""An agent that stalls for longer than this minus RENEW_S loses its leases: another agent loads the key, and its own fill is rejected."""
+RENEW_S: Final = 0.3
+HELD_MAX: Final = 65_536
+"""Maximum leases renewed. Further ones last a single step."""
+MARGIN_MS: Final = 10_000
+"""How long a namespace's newest stamp is kept after the server's clock has passed it."""
+ROUNDING_MS: Final = 2
+
+
+class RunScript(Protocol):
+    async def __call__(self, script: Script, name: bytes, args: tuple[Argument, ...], *, write: bool = True) -> Reply: ...
+
+
+class NewestStamps:
+    """Records the stamps that are ahead of a tier's clock, so that a purge can be stamped above every earlier write and load.
+
+    A failure to record a stamp fails no put and no load: a conditional put that has taken effect must be reported as such.
+    """
+
+    def __init__(self, names: layout.KeyLayout, run_script: RunScript) -> None:
+        self._names = names
+        self._run_script = run_script
+        self._server_offset_ms: float | None = None
+        """The most by which the server's clock exceeds our monotonic one."""
+
+    def on_server_time(self, server_ms: int, sent_at: float) -> None:
+        """Note the time in the reply to a script that was sent at this monotonic time. It is 0 if scripts cannot read it."""
+        if server_ms:
+            self._server_offset_ms = server_ms - sent_at * 1000
+
+    async def get(self, namespace: str) -> int:
+        """See `Tier.newest_stamp`."""
+        server_ms, ahead = await self._run_script(NOW_AND_VALUE, self._names.newest(namespace), (), write=False)
+        return max(hybrid.make(server_ms), hybrid.decode(ahead) if len(ahead) == hybrid.STAMP_BYTES else 0)
+
+    async def reserve(self, namespace: str, stamp: int, margin_ms: int) -> None:
+        """See `Tier.reserve_stamp`."""
+        if self._server_offset_ms is None:
+            return
+        lead_ms = hybrid.physical_ms(stamp) - int(monotonic() * 1000 + self._server_offset_ms)
+        if lead_ms > ROUNDING_MS:
+            await self._raise(namespace, stamp + hybrid.make(margin_ms), lead_ms + margin_ms)
+
+    async def on_puts(self, puts: Sequence[tuple[Key, bytes, Reply]], sent_at: float) -> None:
+        """Record the stamps of stored values, given each record and the reply to its put."""
+        ahead: dict[str, tuple[int, int]] = {}
+        for key, record, reply in puts:
+            if not isinstance(reply, list) or reply[0] != 1 or layout.is_tombstone(record):
+                continue
+            stamp, server_ms = layout.stamp(record), reply[1]
+            self.on_server_time(server_ms, sent_at)
+            lead_ms = hybrid.physical_ms(stamp) - server_ms
+            if server_ms and lead_ms > 0:
+                ahead[key.namespace] = max((stamp, lead_ms), ahead.get(key.namespace, (0, 0)))
+        for namespace, (stamp, lead_ms) in ahead.items():
+            await self._raise(namespace, stamp, lead_ms)
+
+    async def _raise(self, namespace: str, stamp: int, lead_ms: int) -> None:
+        with suppress(TierError):
+            await self._run_script(RISE, self._names.newest(namespace), (hybrid.encode(stamp), lead_ms + MARGIN_MS))
+
+
+class LeaseRenewer:
+    """Renews fill leases in one-second steps, so that a killed agent blocks others for at most a second.
+
+    Renews this agent's leases in one tier, `step_ms` at a time. Names and tokens are in their Redis encoding.
+    """
+
+    def __init__(self, client: Client, stats: TierStats, step_ms: int = STEP_MS, renew_s: float = RENEW_S) -> None:
+        self.step_ms = step_ms
+        self._renew_s = renew_s
+        self._client = client
+        self._stats = stats
+        self._held: dict[tuple[bytes, bytes], float] = {}
+        """The loop time until which to renew each (name, token)."""
+        self._renewing: asyncio.Task[None] | None = None
+
+    def __len__(self) -> int:
+        return len(self._held)
+
+    def have(self, name: bytes, token: bytes, lease_ms: int) -> None:
+        """Keep renewing a newly granted lease for `lease_ms`."""
+        if lease_ms <= self.step_ms or len(self._held) >= HELD_MAX:
+            return
+        self._held[name, token] = asyncio.get_running_loop().time() + lease_ms / 1000.0
+        if self._renewing is None or self._renewing.done():
+            self._renewing = asyncio.ensure_future(self._renew())
+
+    def forget(self, name: bytes, token: bytes) -> None:
+        """Stop renewing a lease that was used or released."""
+        self._held.pop((name, token), None)
+
+    async def _renew(self) -> None:
+        loop = asyncio.get_running_loop()
+        while self._held:
+            await asyncio.sleep(self._renew_s)
+            now = loop.time()
+            calls: list[Call] = []
+            renewing: list[tuple[bytes, bytes]] = []
+            for (name, token), until in list(self._held.items()):
+                left_ms = int((until - now) * 1000.0)
+                if left_ms <= 0:
+                    del self._held[name, token]
+                    continue
+                calls.append((name, ("EVALSHA", RENEW.sha1, 1, name, token, min(left_ms, self.step_ms), wall_ms())))
+                renewing.append((name, token))
+            for held, call, reply in zip(renewing, calls, await call_each(self._client, calls, write=True), strict=True):
+                if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
+                    reply = await self._eval(call)
+                if isinstance(reply, TierError):
+                    self._stats.fail("lease", reply.reason)  # the next renewal may still be in time
+                elif reply != 1:
+                    self._held.pop(held, None)  # invalidated by a write or taken over; the fill will be rejected
+
+    async def _eval(self, call: Call) -> Reply | TierError:
+        """Repeat a renewal with EVAL, if Redis has not cached the script."""
+        name, command = call
+        try:
+            return await self._client.call(name, ("EVAL", RENEW.text, *command[2:]), write=True)
+        except TierError as error:
+            return error
+
+    def stop(self) -> None:
+        if self._renewing is not None:
+            self._renewing.cancel()
 
 
 class RedisTier:

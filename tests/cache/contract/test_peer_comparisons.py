@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from agent.cache.peers import handover
+from agent.cache.peers import comparisons
 from agent.cache.peers.core.electorate import GROUP_SIZE
 from agent.cache.peers.core.interfaces import NO_MAJORITY
 from agent.cache.peers.core.leases import FOUND, NOT_OWNER
@@ -70,7 +70,7 @@ def test_a_witness_confirms_only_its_own_view_of_the_group():
 
 
 def test_draining_agents_decide_in_one_place_when_no_member_is_left(monkeypatch):
-    monkeypatch.setattr(handover, "SUCCESSOR_WAIT_S", 0.0)
+    monkeypatch.setattr(comparisons, "SUCCESSOR_WAIT_S", 0.0)
 
     async def scene():
         async with Fleet(*"ab") as fleet:
@@ -97,7 +97,7 @@ def test_a_drain_hands_over_many_pages_to_the_agent_that_stays():
 
 
 def test_a_drain_gives_up_on_an_owner_that_does_not_respond(monkeypatch):
-    monkeypatch.setattr(handover, "STALLED_S", 0.0)
+    monkeypatch.setattr(comparisons, "STALLED_S", 0.0)
 
     async def scene():
         async with Fleet(*"ab") as fleet:
@@ -140,7 +140,7 @@ def test_a_drain_leaves_decided_records_at_a_majority_and_others_at_their_owner(
 
 
 def test_a_write_regains_its_copies_after_a_scale_up_and_after_a_crash(monkeypatch):
-    monkeypatch.setattr(handover, "SETTLE_S", 0.0)
+    monkeypatch.setattr(comparisons, "SETTLE_S", 0.0)
     keys = KEYS[:20]
 
     async def scene():
@@ -158,7 +158,7 @@ def test_a_write_regains_its_copies_after_a_scale_up_and_after_a_crash(monkeypat
 
 
 def test_the_last_agent_waits_for_a_successor_that_gossip_announces_late(monkeypatch):
-    monkeypatch.setattr(handover, "SUCCESSOR_WAIT_S", 100.0)
+    monkeypatch.setattr(comparisons, "SUCCESSOR_WAIT_S", 100.0)
 
     async def scene():
         async with Fleet("a") as fleet:

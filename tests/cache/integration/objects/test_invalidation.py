@@ -160,7 +160,7 @@ Coherence.on_gossip = lambda self, kind, host, value, is_for_tiers: on_gossip(se
 """
 """Also undone with the rules for failing tiers, since it would make up for them."""
 A_SNAPSHOT_IS_TRUSTED = """
-import agent.cache.redis.restored_records as restored
+import agent.cache.redis.node as restored
 restored.may_be_restored = lambda info: False
 """
 CREDENTIALS_ARE_IGNORED = """
@@ -168,10 +168,10 @@ import agent.cache.http.storability as storability
 storability._owner_name = lambda request, rules, stated: b""
 """
 CLOCKS_ARE_TRUSTED = """
-from agent.cache.objects.skew_repair import SkewRepair
+from agent.cache.objects.coherence import SkewRepair
 SkewRepair.on_write = SkewRepair.on_purge = lambda self, namespace, *message: None
 store.ObjectStore.on_gossiped_purge = store.ObjectStore.purge
-from agent.cache.redis.newest_stamps import NewestStamps
+from agent.cache.redis.tier import NewestStamps
 async def unknown(self, namespace): return 0
 NewestStamps.get = unknown
 """
@@ -188,7 +188,7 @@ async def skip(self, tier, found): pass
 coherence.Coherence.apply_remote = skip
 """
 ONLY_64_TAGS_ARE_KEPT = """
-import agent.cache.http.tags as tags
+import agent.cache.http.storability as tags
 tags.tags_of.__code__ = (lambda name, value: value.split()[:64]).__code__
 """
 BUGS = {
@@ -227,7 +227,7 @@ import agent.cache.objects.service as service
 service.put_at_owner = lambda writer, peers, *put: writer.put(*put)
 """
 EACH_REGION_COMPARES = """
-from agent.cache.objects.arbiter import Arbiter
+from agent.cache.objects.service import Arbiter
 Arbiter.require_one_place = lambda self, places, affinity: None
 """
 A_RULE_COVERS_EVERY_STATUS = """

@@ -4,8 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cache.http.entry import Entry
-from agent.cache.http.partial_content import join, joinable, part_key, piece_of_part, promote_to_full, selected
-from agent.cache.http.ranges import cut
+from agent.cache.http.partial_content import cut, join, joinable, part_key, piece_of_part, promote_to_full, selected
 from tests.cache.property.http.strategies import request
 
 bodies = st.binary(max_size=30)

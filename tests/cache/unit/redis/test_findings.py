@@ -6,8 +6,8 @@ import pytest
 
 from agent.cache.redis.cluster.finding import CRITICAL, INFO, WARNING, Finding, Thresholds, ordered, worst
 from agent.cache.redis.cluster.load import SlotLoad, of_load
-from agent.cache.redis.cluster.map_rules import of_map
 from agent.cache.redis.cluster.node_rules import of_node
+from agent.cache.redis.cluster.report import of_map
 from agent.cache.redis.cluster.sample import BigKey, Sample, SlowCommand, parse_info, supports_atomic_migration, version_of
 from agent.cache.redis.cluster.sentinel_rules import SentinelView, of_sentinels
 from agent.cache.redis.cluster.slots import SLOTS

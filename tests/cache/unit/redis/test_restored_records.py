@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.cache.redis.restored_records import may_be_restored
+from agent.cache.redis.node import may_be_restored
 
 REDIS_6 = {"run_id": "a", "role": "master", "aof_enabled": "0", "second_repl_offset": "-1"}
 EMPTY = {**REDIS_6, "total_net_repl_input_bytes": "0", "rdb_last_load_keys_loaded": "0"}
