@@ -2,7 +2,7 @@
 
 A packet costs about 100 µs to decrypt, parse and process. Excess packets wait in a bounded queue, so a paused process can catch up.
 Each peer may use only part of the queue, so one bad peer cannot starve the rest. Streams have their own limits
-(`transport/streams.py`).
+(`transport/driver.py`).
 """
 
 import asyncio

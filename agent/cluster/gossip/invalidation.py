@@ -6,6 +6,8 @@ reporting peer, then from others. Invalidations are commutative and idempotent, 
 are causal: one counts once its sender has everything the caller had seen.
 """
 
+from bisect import bisect_left
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -13,7 +15,7 @@ from msgspec import Struct
 
 from agent.cluster.gossip.contexts import CONTEXT_BYTES_MAX, CONTEXT_MAX, context_bytes
 from agent.cluster.gossip.departed import DepartedOrigins
-from agent.cluster.gossip.io import Apply, Backfill, Broadcast, Effect, Invalidate, Issued, MarkStale, SendPacket
+from agent.cluster.gossip.io import Apply, Backfill, Broadcast, Effect, Invalidate, Issued, MarkStale, PurgeAnswer, SendPacket
 from agent.cluster.gossip.messages import (
     BROADCAST_BYTES,
     NUMBER_MAX,
@@ -30,8 +32,6 @@ from agent.cluster.gossip.messages import (
 from agent.cluster.gossip.repair import Repairs
 from agent.cluster.gossip.rng import Rng, pick
 from agent.cluster.gossip.streams import EvictedSummary, Ring, StreamState, batches, invalidation_bytes
-from agent.cluster.gossip.tree import children
-from agent.cluster.gossip.waits import Wait, Waits
 
 FENCE: Final = "fence"
 """Invalidates nothing. It only checks which members have applied its `after` context."""
@@ -49,6 +49,107 @@ SUBJECT_BYTES_MAX: Final = 400
 ACKS_PER_S: Final = 10_000
 """Acknowledgements are jittered so that an origin receives at most about this many per second."""
 ACK_SPREAD_MAX_S: Final = 0.2
+WAITS_MAX = 256
+"""Concurrent synchronous purges. Further ones return immediately with a partial result."""
+NAMED_MAX = 100
+"""Member names listed in a result."""
+RESEND_FIRST_S = 0.3
+"""When the rumour should have reached everyone. Members that have not acknowledged then get direct resends."""
+RESEND_EVERY_S = 0.6
+"""Resend interval. Losing a third of packets fails half of all round trips, so reaching every member takes many attempts."""
+RESEND_TO_MAX = 128
+
+
+class Wait:
+    """One pending purge. `expected` holds the members, including this one, that have been live since it was issued."""
+
+    __slots__ = ("acked", "deadline", "early", "expected", "invalidation", "request", "resend_at")
+
+    def __init__(self, request: int, invalidation: Invalidation, expected: set[str], now: float, wait_s: float) -> None:
+        self.request = request
+        self.invalidation = invalidation
+        self.expected = expected
+        self.acked: set[str] = set()
+        self.early: set[str] = set()
+        self.deadline = now + wait_s
+        self.resend_at = now + RESEND_FIRST_S
+
+    def answer(self) -> PurgeAnswer:
+        missing = sorted(self.expected - self.acked - self.early)
+        early = sorted((self.expected & self.early) - self.acked)
+        total = len(self.expected)
+        return PurgeAnswer(self.request, total - len(missing) - len(early), total, tuple(missing[:NAMED_MAX]), tuple(early[:NAMED_MAX]))
+
+
+class Waits:
+    """Tracks acknowledgements, retransmissions and results of synchronous purges, by local sequence number."""
+
+    def __init__(self) -> None:
+        self.by_sequence: dict[int, Wait] = {}
+
+    def add(self, wait: Wait) -> list[PurgeAnswer]:
+        if wait.expected <= wait.acked or len(self.by_sequence) >= WAITS_MAX:
+            return [wait.answer()]
+        self.by_sequence[wait.invalidation.sequence] = wait
+        return []
+
+    def on_ack(self, ack: Acknowledge) -> list[PurgeAnswer]:
+        early = set(ack.early)
+        for sequence in ack.sequences:
+            wait = self.by_sequence.get(sequence)
+            if wait is not None:
+                (wait.early if sequence in early else wait.acked).add(ack.sender)
+        return self._complete(ack.sequences)
+
+    def on_gone(self, name: str) -> list[PurgeAnswer]:
+        """Stop waiting for a member that is no longer live."""
+        for wait in self.by_sequence.values():
+            wait.expected.discard(name)
+        return self._complete(tuple(self.by_sequence))
+
+    def due(self, now: float) -> tuple[list[PurgeAnswer], list[tuple[Invalidation, list[str]]]]:
+        """Return the results of timed-out purges, and the resends that are due."""
+        results: list[PurgeAnswer] = []
+        resends: list[tuple[Invalidation, list[str]]] = []
+        for sequence, wait in list(self.by_sequence.items()):
+            if now >= wait.deadline:
+                results.append(self.by_sequence.pop(sequence).answer())
+            elif now >= wait.resend_at:
+                resends.append((wait.invalidation, sorted(wait.expected - wait.acked - {wait.invalidation.origin})[:RESEND_TO_MAX]))
+                wait.resend_at = now + RESEND_EVERY_S
+        return results, resends
+
+    def next_at(self) -> float:
+        return min((min(wait.deadline, wait.resend_at) for wait in self.by_sequence.values()), default=float("inf"))
+
+    def _complete(self, sequences: tuple[int, ...]) -> list[PurgeAnswer]:
+        done = [
+            sequence
+            for sequence in sequences
+            if sequence in self.by_sequence and self.by_sequence[sequence].expected <= self.by_sequence[sequence].acked
+        ]
+        return [self.by_sequence.pop(sequence).answer() for sequence in dict.fromkeys(done)]
+
+
+def children(name: str, origin: str, others: Sequence[str], fanout: int) -> list[str] | None:
+    """The broadcast tree for invalidations, which every member computes locally.
+
+    Members sorted by name, starting at the origin, form a heap: position p sends to its children from `fanout` * p + 1. Each member
+    receives one copy, and the work rotates with the origin. Membership's broadcast covers packet loss and differing member lists, as in
+    Plumtree (Leitão et al. 2007).
+    Return the children of `name`, given the other live members in sorted order. Return None if the origin is not live.
+    """
+    own = bisect_left(others, name)
+    root = own
+    if origin != name:
+        root = bisect_left(others, origin)
+        if root == len(others) or others[root] != origin:
+            return None
+        root += root >= own
+    size = len(others) + 1
+    first = fanout * ((own - root) % size) + 1
+    positions = ((root + rank) % size for rank in range(first, min(first + fanout, size)))
+    return [others[position - (position > own)] for position in positions]
 
 
 class InvalidationConfig(Struct, frozen=True):

@@ -1,22 +1,26 @@
 """Accepts local connections into tunnels, and connects other regions' tunnels to local exports."""
 
 import asyncio
-from collections import Counter
-from collections.abc import Callable
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import Final
 
 from agent.cluster.discovery import parse_place
-from agent.cluster.network.client_streams import ApplicationStream, RedirectedStream
 from agent.cluster.network.config import NetworkConfig, NetworkTunnel
+from agent.cluster.network.core.goaway import GoawayInserter
+from agent.cluster.network.core.http_tracker import HttpTracker, Phase
 from agent.cluster.network.core.limits import GatewayLimits
-from agent.cluster.network.listeners import TunnelListeners
+from agent.cluster.network.core.windows import window_ceiling
 from agent.cluster.network.messages import Accept, Open, Packet, Reset
 from agent.cluster.network.router import Route, Router
-from agent.cluster.network.stream import OPEN_TIMEOUT_S, Stream
-from agent.cluster.network.stream_table import StreamTable
+from agent.cluster.network.stream import OPEN_TIMEOUT_S, Stream, StreamOwner
+from agent.core.http import fields, undelivered
 from agent.runtime import outbound
 from agent.runtime.log import Logger
+from agent.runtime.peers.redirects import HEADER_BYTES_MAX, parse_header
 from agent.runtime.task_set import TaskSet
 
 PROBE_INTERVAL_S: Final = 0.25
@@ -24,6 +28,252 @@ PATHLESS_TICKS_MAX: Final = 2
 """A tunnel stays open for this many ticks without a path, which covers a reconnection or a stall of this process."""
 SILENT_TICKS_MAX: Final = 20
 """Replaces that while the direct link is connected but silent. Such gaps often pass, and a caller may have no other gateway."""
+BACKLOG: Final = 4096
+SWEEP_MIN: Final = 125
+SWEEP_TICKS_MAX: Final = 40
+"""Each tick visits `SWEEP_MIN` connections, or as many as it takes to visit all within this many ticks. That is 10 s, a third of the
+silence after which the other end gives up."""
+IDLE_S: Final = 0.2
+"""A connection that has only just had its response may be about to carry the next request, which closing it would cut."""
+FIRST_BYTES_S: Final = 0.5
+"""A connection that is refused before its first request waits this long for one to answer."""
+LINGER_S: Final = 2.0
+"""Closing a socket with unread data resets it, which could destroy a refusal before the client has read it."""
+_REFUSAL_BODY: Final = b"the gateway could not deliver the request to the other region\n"
+_EMPTY_SETTINGS: Final = bytes.fromhex("000000 04 00 00000000")
+_GOAWAY_BEFORE_ANY_STREAM: Final = bytes.fromhex("000008 07 00 00000000 00000000 00000000")
+
+
+class ApplicationStream(Stream):
+    """The client's end of a tunnelled connection, for applications and for replicas.
+
+    Lets an HTTP client move to another gateway without losing a request.
+
+    While the tunnel takes no connections, an idle one is closed. A request that provably never left for its server is refused in a way
+    that lets the caller send it again: with `X-Pilotfish-Undelivered` for an agent, or with GOAWAY in HTTP/2. When a gateway stops,
+    an established HTTP/2 connection gets GOAWAY too, and its open streams finish.
+    """
+
+    def __init__(self, owner: StreamOwner, route: Route, export: str, tunnel: str, closed: dict[str, str]) -> None:
+        super().__init__(owner, route, export, tunnel=tunnel)
+        self._closed_tunnels = closed
+        self._http = HttpTracker()
+        self._goaway: GoawayInserter | None = None
+        self._request_start = 0
+        """The first segment of the request in flight."""
+        self._written_at = 0.0
+        self._pending_reset: asyncio.TimerHandle | None = None
+
+    def wind_down(self, now: float, reason: str) -> None:
+        if self._refusal(is_undelivered=False):
+            self.abort(reason)
+        elif self._http.phase is Phase.IDLE and now - self._written_at > IDLE_S and self._is_flushed():
+            self.abort("")
+
+    def announce_stop(self) -> None:
+        transport = self._transport
+        if self._goaway is None or transport is None or transport.is_closing() or self._ended or self._eof_delivered:
+            return
+        if frame := self._goaway.request():
+            transport.write(frame)
+
+    def _is_flushed(self) -> bool:
+        """A stopping gateway exits after its last stream, and only what the kernel holds is still sent then."""
+        return self._transport is None or self._transport.get_write_buffer_size() == 0
+
+    def _consume(self, data: bytes) -> None:
+        if self._ended:
+            if self._pending_reset is not None:
+                self._pending_reset.cancel()
+                self._pending_reset = None
+                self._http.on_client_data(data)
+                self._release_socket(is_undelivered=True)
+            return
+        if self._http.is_between_requests:
+            self._request_start = self._sent
+        self._http.on_client_data(data)
+        if self.tunnel in self._closed_tunnels and self._refusal(is_undelivered=False):
+            self.abort("")
+        else:
+            super()._consume(data)
+
+    def _write(self, transport: asyncio.Transport, data: bytes) -> None:
+        if self._http.phase is Phase.HTTP2:
+            self._goaway = GoawayInserter()
+        if self._http.phase is not Phase.OPAQUE:
+            self._http.on_server_data(data)
+            self._written_at = monotonic()
+        transport.write(data if self._goaway is None else self._goaway.forward(data))
+
+    def _refusal(self, *, is_undelivered: bool) -> bytes:
+        """Return the bytes that let the client repeat its request, or none if that is unsafe or the client would not understand."""
+        if self._transport is None or not (is_undelivered or self._transmitted <= self._request_start):
+            return b""
+        if self._http.phase is Phase.HTTP2:
+            return _EMPTY_SETTINGS + _GOAWAY_BEFORE_ANY_STREAM
+        request = self._http.request
+        if self._http.phase is not Phase.REQUEST or request is None or not request.flags & fields.VIA:
+            return b""
+        tag = undelivered.connection_tag(self._transport.get_extra_info("peername"))
+        lines = (
+            b"HTTP/1.1 503 Service Unavailable",
+            b"Content-Type: text/plain",
+            b"Content-Length: %d" % len(_REFUSAL_BODY),
+            b"%b: %b" % (undelivered.HEADER, tag),
+            b"Connection: close",
+            b"",
+            b"" if request.method == b"HEAD" else _REFUSAL_BODY,
+        )
+        return b"\r\n".join(lines)
+
+    def _release_socket(self, *, is_undelivered: bool) -> None:
+        transport = self._transport
+        if transport is None or transport.is_closing() or self._eof_delivered:
+            super()._release_socket(is_undelivered=is_undelivered)
+        elif refusal := self._refusal(is_undelivered=is_undelivered):
+            transport.write(refusal)
+            with suppress(OSError):
+                transport.write_eof()
+            if not self._reading:
+                transport.resume_reading()
+            asyncio.get_running_loop().call_later(LINGER_S, transport.close)
+        elif self._http.phase is Phase.UNUSED and not self._eof_sent:
+            self._pending_reset = asyncio.get_running_loop().call_later(FIRST_BYTES_S, self._reset_socket)
+        elif self._http.phase is Phase.IDLE:
+            transport.close()
+        else:
+            super()._release_socket(is_undelivered=is_undelivered)
+
+
+class RedirectedStream(Stream):
+    """A replica's connection, which opens only once the replica has listed the regions that its data may cross."""
+
+    _header: bytes | None = b""
+
+    def _consume(self, data: bytes) -> None:
+        if self._header is not None:
+            self._header, complete, data = (self._header + data).partition(b"\n")
+            if not complete and len(self._header) <= HEADER_BYTES_MAX:
+                return
+            try:
+                relays = parse_header(self._header)
+            except ValueError as error:
+                self.abort(f"the tunnel {self.tunnel!r} accepts only agents that list it in `network.redirects`: {error}")
+                return
+            self._header = None
+            self._restrict(self.route.via if relays is None else relays)
+            self._open()
+        super()._consume(data)
+
+    def _open(self) -> None:
+        if self._header is None:
+            super()._open()
+
+
+class StreamTable:
+    """A gateway's open connections: their limits, and their share of each tick."""
+
+    def __init__(self, router: Router, limits: Callable[[], GatewayLimits], log: Logger) -> None:
+        self.router = router
+        self.limits = limits
+        self.by_id: dict[int, Stream] = {}
+        self.by_tunnel: defaultdict[str, set[Stream]] = defaultdict(set)
+        self.by_export: defaultdict[str, set[Stream]] = defaultdict(set)
+        self.accepted: dict[tuple[str, int], Stream] = {}
+        """The servers' ends, by the client's region and stream ID."""
+        self.active: set[Stream] = set()
+        self.failures = 0
+        self.last_failure: tuple[float, str] | None = None
+        self._log = log
+        self._unswept: deque[int] = deque()
+
+    def __len__(self) -> int:
+        return len(self.by_id)
+
+    def all(self) -> list[Stream]:
+        return list(self.by_id.values())
+
+    def has_room(self, group: set[Stream]) -> bool:
+        """Whether a tunnel or an export with these connections may have another."""
+        return self.limits().admits(len(group), len(self.by_id))
+
+    def add(self, stream: Stream) -> None:
+        self.by_id[stream.id] = stream
+        self._group(stream).add(stream)
+        if not stream.tunnel:
+            self.accepted[stream.route.region, stream.remote_id] = stream
+
+    def forget(self, stream: Stream, reason: str) -> None:
+        del self.by_id[stream.id]
+        self._group(stream).discard(stream)
+        self.active.discard(stream)
+        if not stream.tunnel:
+            self.accepted.pop((stream.route.region, stream.remote_id), None)
+        if reason:
+            self.failures += 1
+            self.last_failure = monotonic(), f"{stream.tunnel or stream.export} ({stream.route.region}): {reason}"
+            self._log.warning("network_connection_failed", region=stream.route.region, export=stream.export, text=reason)
+
+    def _group(self, stream: Stream) -> set[Stream]:
+        return self.by_tunnel[stream.tunnel] if stream.tunnel else self.by_export[stream.export]
+
+    def tick(self, now: float) -> None:
+        for stream in self.active | self._next_to_sweep():
+            stream.tick(now)
+        self._limit_unread_data()
+
+    def _next_to_sweep(self) -> set[Stream]:
+        if not self._unswept:
+            self._unswept.extend(self.by_id)
+        count = min(max(SWEEP_MIN, len(self.by_id) // SWEEP_TICKS_MAX + 1), len(self._unswept))
+        found = (self.by_id.get(self._unswept.popleft()) for _ in range(count))
+        return {stream for stream in found if stream is not None}
+
+    def _limit_unread_data(self) -> None:
+        """Shrink the windows as memory fills.
+
+        Data that a window has admitted cannot be given back, so the last resort is to reset the readers that have paused longest.
+        """
+        unread, unread_max = self.router.unread_segments(), self.limits().unread_segments_max
+        self.router.limit_windows(window_ceiling(unread, unread_max))
+        excess = unread - unread_max
+        if excess <= 0:
+            return
+        paused = [stream for stream in self.by_id.values() if stream.paused_at is not None and stream.unread_segments]
+        for stream in sorted(paused, key=lambda stream: stream.paused_at or 0.0):
+            excess -= stream.unread_segments
+            stream.abort("its reader has paused the longest, and the gateway has no more memory for unread data")
+            if excess <= 0:
+                return
+
+
+class TunnelListeners:
+    """Opens and closes the tunnels' ports. `accept` returns the protocol for a new connection to the named tunnel."""
+
+    def __init__(self, accept: Callable[[str], asyncio.BaseProtocol], log: Logger) -> None:
+        self.errors: dict[str, str] = {}
+        """By tunnel."""
+        self._accept = accept
+        self._log = log
+        self._servers: dict[tuple[str, str], asyncio.Server] = {}
+
+    def keep_only(self, addresses: Mapping[str, str]) -> None:
+        """Close the other tunnels' ports. Established connections continue."""
+        for key in self._servers.keys() - addresses.items():
+            self._servers.pop(key).close()
+
+    async def open(self, addresses: Mapping[str, str]) -> None:
+        """Listen for these tunnels, where that is possible."""
+        loop, errors = asyncio.get_running_loop(), {}
+        for name, address in addresses.items() - self._servers.keys():
+            try:
+                factory = partial(self._accept, name)
+                self._servers[name, address] = await loop.create_server(factory, *parse_place(address, 0), backlog=BACKLOG)
+            except OSError as error:
+                errors[name] = str(error)
+                if name not in self.errors:
+                    self._log.error("network_listen_failed", tunnel=name, text=str(error))
+        self.errors = errors
 
 
 class Gateway:

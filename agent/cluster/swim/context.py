@@ -5,7 +5,6 @@ from heapq import heappop, heappush
 from math import ceil, inf, log10
 from typing import Final
 
-from agent.cluster.swim.awareness import Awareness
 from agent.cluster.swim.broadcasts import Broadcasts
 from agent.cluster.swim.config import SwimConfig
 from agent.cluster.swim.io import Effect, MemberEvent, OpenStream, SendPacket
@@ -20,6 +19,29 @@ QUIET: Final = 1
 REAP: Final = 2
 NACK: Final = 3
 RELAY: Final = 4
+
+
+class Awareness:
+    """Local health awareness (Lifeguard, LHA-Probe): a member that misses expected responses becomes slower to suspect others."""
+
+    __slots__ = ("_hint", "_max", "_score", "level")
+
+    def __init__(self, config: SwimConfig) -> None:
+        self._max = config.awareness_max
+        self._score = 0
+        self._hint = 0
+        self.level = 0
+        """0 (healthy) to 7. The probe interval and timeout are multiplied by 1 + level."""
+
+    def apply(self, delta: int) -> None:
+        """Adjust the score after a probe or an accusation. A positive `delta` indicates poor local health."""
+        self._score = min(self._max, max(0, self._score + delta))
+        self.level = max(self._score, self._hint)
+
+    def hint(self, level: int) -> None:
+        """Set a minimum level, 0 to 7, from the host's own signals (event-loop lag, CPU throttling). It applies until replaced."""
+        self._hint = min(self._max, max(0, level))
+        self.level = max(self._score, self._hint)
 
 
 class Counters:

@@ -9,9 +9,8 @@ from typing import Final
 from msgspec import structs
 
 from agent.cluster.swim.context import QUIET, REAP, SUSPICION, SwimContext
-from agent.cluster.swim.members import Member, place_of
+from agent.cluster.swim.members import Member, Suspicion, place_of
 from agent.cluster.swim.messages import ALIVE, DEAD, LEFT, SUSPECT, Alive, Dead, NodeState, Suspect
-from agent.cluster.swim.suspicion import Suspicion
 from agent.core.host_port import Place
 
 INCARNATION_MAX: Final = 0xFFFFFFFF - 1

@@ -1,6 +1,6 @@
 """The datagram and stream transport between members.
 
-It carries raw bytes: `swim` does the framing and `streams.py` enforces limits. `tests/cluster/contract` checks the sockets and
+It carries raw bytes: `swim` does the framing and `driver.py` enforces limits. `tests/cluster/contract` checks the sockets and
 the tests' in-memory implementation.
 """
 

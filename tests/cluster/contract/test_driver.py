@@ -26,8 +26,7 @@ from agent.cluster.swim.io import (
 from agent.cluster.swim.keyring import KeyRing
 from agent.cluster.swim.messages import Ack, Foreign, Ping, PushPull, User
 from agent.cluster.swim.wire import encode, pack
-from agent.cluster.transport.driver import Driver
-from agent.cluster.transport.streams import StreamBounds
+from agent.cluster.transport.driver import Driver, StreamBounds
 from agent.core.host_port import Place
 from agent.runtime.log import Logger
 from tests.cluster.contract.transports import KINDS, RecordingReceiver, World, run

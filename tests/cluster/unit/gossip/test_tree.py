@@ -5,7 +5,7 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.cluster.gossip.tree import children
+from agent.cluster.gossip.invalidation import children
 
 
 def told(names: list[str], origin: str, fanout: int) -> list[str]:

@@ -11,9 +11,8 @@ from agent.cluster.network.core.limits import GatewayLimits
 from agent.cluster.network.core.paths import CLEAN_SEGMENTS, LossWatch, TcpSample
 from agent.cluster.network.core.queuing import ClassQueue, FairQueue
 from agent.cluster.network.core.windows import BUDGET_SEGMENTS, WINDOW_MAX, WINDOW_START, BufferBudget, ReceiveWindow, window_ceiling
-from agent.cluster.network.gateway import PROBE_INTERVAL_S, Gateway
+from agent.cluster.network.gateway import PROBE_INTERVAL_S, Gateway, StreamTable
 from agent.cluster.network.router import Route
-from agent.cluster.network.stream_table import StreamTable
 from agent.runtime.log import Logger
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"

@@ -11,11 +11,11 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from agent.cluster.network.client_streams import ApplicationStream
 from agent.cluster.network.config import NetworkConfig
 from agent.cluster.network.core import queuing
 from agent.cluster.network.core.paths import LinkEstimator, LinkQuality, PathSelector, TcpSample, path_cost
 from agent.cluster.network.core.queuing import ClassQueue, FairQueue
+from agent.cluster.network.gateway import ApplicationStream
 from agent.cluster.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.cluster.network.router import Router
 from agent.cluster.network.transport import Credentials

@@ -1,6 +1,6 @@
 """Blocked UDP is told apart from a busy member and from occasional loss."""
 
-from agent.cluster.swim.datagram_loss import DatagramLoss
+from agent.cluster.swim.probe import DatagramLoss
 
 
 def after_three_stream_probes() -> DatagramLoss:
