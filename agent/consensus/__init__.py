@@ -15,7 +15,7 @@
 2. `host` batches the commands of one event-loop iteration into one proposal, one log write and one message per peer.
 3. Once a quorum has the entry on disk, `applier` applies it to the `machine`, and the caller gets the outcome.
 
-Concurrent reads share one ReadIndex round, and wait at most 1 ms for the next (`read_queue`). In a group of three, a follower's request
+Concurrent reads share one ReadIndex round, and wait at most 1 ms for the next (`host`). In a group of three, a follower's request
 already confirms the leader's quorum, so it needs no heartbeat round. An agent without a replica sends its reads to one (`remote_reads`).
 The leader selects the voters with `placement`.
 

@@ -1,7 +1,10 @@
 """Member lifecycle: opens stored state, bootstraps or joins a group, and creates the replica host."""
 
 import asyncio
+import contextlib
+import os
 import shutil
+import stat
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -15,25 +18,26 @@ from agent.consensus.bootstrap import Bootstrap, floor_now
 from agent.consensus.config import ConsensusConfig
 from agent.consensus.directory import ObservedMember, groups_of
 from agent.consensus.host import Host
-from agent.consensus.keys import kept_key, keys_of, public_of
 from agent.consensus.machine.machine import Machine, built_in
 from agent.consensus.machine.registry import Registry
 from agent.consensus.machine.snapshot import read_snapshot
 from agent.consensus.machine_time import MachineTime
 from agent.consensus.member_state import MemberState, MemberStateError, draw_id
 from agent.consensus.modes.consents import Consents, ProposalValidator
+from agent.consensus.modes.core.epoch import KEY_BYTES, EpochState
 from agent.consensus.modes.core.epochs import Epochs
-from agent.consensus.modes.core.signing import KeysOf
+from agent.consensus.modes.core.signing import Keys, KeysOf
 from agent.consensus.pbft.config import PbftConfig
 from agent.consensus.pbft.normal_case import Acceptable
 from agent.consensus.pbft.requests import COMMAND_BYTES
 from agent.consensus.raft.config import RaftConfig
 from agent.consensus.replica.io import Storage, Stored
 from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
-from agent.consensus.signatures import new_key
+from agent.consensus.signatures import Ed25519Keys, new_key
 from agent.consensus.snapshots import Snapshots
 from agent.consensus.wal.core.opening import InitialLog
 from agent.consensus.wal.interfaces import LogStore
+from agent.runtime import atomic_file
 from agent.runtime.log import Logger
 
 COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
@@ -41,6 +45,59 @@ COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
 PBFT_BATCH_BYTES: Final = COMMAND_BYTES_MAX + COMMAND_BYTES
 FIRST_INDEX: Final = 1
 FIRST_TERM: Final = 1
+FILE: Final = "member.key"
+_FS_GROUP_MODE: Final = 0o660
+"""The kubelet gives a private file this mode each time it mounts the volume for a pod with an `fsGroup`."""
+
+
+def kept_key(folder: Path, log: Logger) -> bytes:
+    """This member's signing key for Byzantine epochs: created once, advertised by gossip and recorded in the log.
+
+    It is stored in `consensus/main/member.key` (32 bytes, readable only by the agent). Only the public keys in the log (`Peer.key`) are
+    trusted; all members have the same ones, and they are never replaced.
+    Load the directory's key, creating it if missing. Blocks. Raises MemberStateError or OSError.
+    """
+    path = folder / FILE
+    try:
+        with path.open("rb") as file:
+            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
+            key = file.read(KEY_BYTES + 1)
+    except FileNotFoundError:
+        return _create_key(folder)
+    if len(key) != KEY_BYTES:
+        raise MemberStateError(
+            f"{path}: found {len(key)} bytes, expected {KEY_BYTES}: restore it, or move the whole directory away to rejoin as a new member"
+        )
+    if mode == _FS_GROUP_MODE:
+        with contextlib.suppress(OSError):  # the file may belong to another user
+            path.chmod(0o600)
+            return key
+    if mode & 0o077:
+        log.warning("consensus_key_readable", file=str(path), mode=f"{mode:o}", text="readable by other users: expected mode 600")
+    return key
+
+
+def _create_key(folder: Path) -> bytes:
+    key = new_key()
+    atomic_file.write(folder / FILE, key)
+    return key
+
+
+def public_of(private_key: bytes) -> bytes:
+    return Ed25519Keys(private_key, {}).public
+
+
+def keys_of(me: int, private_key: bytes) -> Callable[[EpochState], Keys]:
+    """Return a function that builds an epoch's keys from the public keys in its membership."""
+
+    def for_epoch(state: EpochState) -> Keys:
+        keys = Ed25519Keys(private_key, {peer.id: peer.key for peer in state.members.peers if peer.key})
+        logged_key = next((peer.key for peer in state.members.peers if peer.id == me), b"")
+        if logged_key and logged_key != keys.public:
+            raise ValueError(f"the group's key for this agent does not match its {FILE}: it cannot participate in a Byzantine epoch")
+        return Keys(keys.sign, keys.verify)
+
+    return for_epoch
 
 
 class Membership:

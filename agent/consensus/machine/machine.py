@@ -9,21 +9,43 @@ from typing import Any, Final
 
 from agent.consensus.machine.barriers import BARRIERS_PART, Barriers
 from agent.consensus.machine.bounds import BOUNDS, Bounds
-from agent.consensus.machine.commands import Idempotent
+from agent.consensus.machine.commands import Delete, DeleteRange, Idempotent, Put, Txn
 from agent.consensus.machine.config import Limits
 from agent.consensus.machine.counters import COUNTERS_PART, Counters
 from agent.consensus.machine.envelope import UNREADABLE, unseal
 from agent.consensus.machine.idempotency import ONCE, IdempotencyTable
-from agent.consensus.machine.kv import Store
-from agent.consensus.machine.kv_part import KV
+from agent.consensus.machine.kv import VERSION, Store
 from agent.consensus.machine.leases import LEASES, Leases
 from agent.consensus.machine.locks import ELECTIONS_PART, LOCKS_PART, Elections, Locks
 from agent.consensus.machine.outcome import Outcome
-from agent.consensus.machine.registry import Part, Registry, UnknownCommand
+from agent.consensus.machine.registry import CommandType, Footprint, Part, PartType, Registry, UnknownCommand
 from agent.consensus.machine.sessions import SESSIONS, Sessions
 from agent.consensus.machine.shared import SharedState
 from agent.consensus.machine.snapshot import Restored, Snapshot, digest_of, read_snapshot
 from agent.consensus.replica.log import COMMAND, Entry
+
+
+def _put_footprint(command: Put) -> Footprint:
+    # Lease IDs come from a shared counter and an existing lease may expire, so leased puts must run in log order.
+    return None if command.lease or command.ttl_ms else frozenset((b"kv/" + command.key,))
+
+
+def _delete_footprint(command: Delete) -> Footprint:
+    return frozenset((b"kv/" + command.key,))
+
+
+KV: Final = PartType(
+    "kv",
+    VERSION,
+    Store,
+    (
+        CommandType(Put, Store.on_put, keys=_put_footprint),
+        CommandType(Delete, Store.on_delete, keys=_delete_footprint),
+        CommandType(DeleteRange, Store.on_delete_range),
+        CommandType(Txn, Store.on_txn),
+    ),
+)
+
 
 BUILT_IN: Final = (BOUNDS, LEASES, KV, LOCKS_PART, ELECTIONS_PART, COUNTERS_PART, BARRIERS_PART, SESSIONS, ONCE)
 

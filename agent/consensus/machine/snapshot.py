@@ -11,9 +11,9 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from agent.consensus.machine.commands import Count
 from agent.consensus.machine.config import Limits
 from agent.consensus.machine.envelope import UNREADABLE
-from agent.consensus.machine.frames import FORMAT, Header
 from agent.consensus.machine.registry import Part, Registry, SnapshotError
 from agent.consensus.machine.shared import SharedState
 
@@ -25,9 +25,24 @@ FRAME_BYTES_MAX: Final = 1 << 28
 END: Final = -1
 ROWS_MAX: Final = 64
 """Yield a chunk, even an empty one, after this many rows, so that the consumer can yield to other tasks."""
+FORMAT: Final = 1
 _REMEDY: Final = "install the version that wrote it"
 
 _encoder: Final = msgspec.msgpack.Encoder()
+
+
+class Header(msgspec.Struct, frozen=True, array_like=True):
+    """Snapshot metadata. `parts` lists (name, version) in the order of the rows that follow."""
+
+    format: int
+    index: Count
+    time_ms: Count
+    revision: Count
+    fence: Count
+    parts: list[tuple[str, int]]
+    origin: Count = 0
+
+
 _headers: Final = msgspec.msgpack.Decoder(Header)
 _frames: Final = msgspec.msgpack.Decoder(tuple[int, list[Any]])
 

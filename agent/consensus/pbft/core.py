@@ -7,24 +7,59 @@ This module dispatches inputs, runs request timers and holds messages until thei
 from collections.abc import Callable
 from math import inf
 
+import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.consensus.pbft import messages as m
+from agent.consensus.pbft.certificates import proof_error
 from agent.consensus.pbft.config import PbftConfig
-from agent.consensus.pbft.context import PbftContext, Sign, Verify
+from agent.consensus.pbft.context import PbftContext, Sign, Suspicions, Verify
 from agent.consensus.pbft.durable import decode_extra, encode_extra, restore
-from agent.consensus.pbft.end_proof import EndProof, checked_end, encode_end
-from agent.consensus.pbft.evidence import Suspicions
+from agent.consensus.pbft.messages import Checkpoint
 from agent.consensus.pbft.normal_case import Acceptable, NormalCase, accept_all
 from agent.consensus.pbft.reads import Reads
 from agent.consensus.pbft.replica_state import Diverged, ReplicaState
 from agent.consensus.pbft.requests import Requests
-from agent.consensus.pbft.state import Ends, Placed, State, genesis, never
+from agent.consensus.pbft.state import Ends, Placed, State, genesis, link, never
 from agent.consensus.pbft.transfer import StateReceiver, StateSender
 from agent.consensus.pbft.views import Views
+from agent.consensus.pbft.wire import WireError, check_proof
 from agent.consensus.replica import io
 from agent.consensus.replica.io import Deliver, Effect, Persist, ReadChunk, Refused
-from agent.consensus.replica.log import Entry, HardState, Members, Recovered
+from agent.consensus.replica.log import EPOCH, Entry, HardState, Members, Recovered
+
+
+class EndProof(Struct, frozen=True, array_like=True):
+    """Proof that a Byzantine epoch is over: a quorum's checkpoint right after its last entry, and that entry, bound to it by the hash
+    chain.
+    """
+
+    checkpoints: tuple[Checkpoint, ...]
+    before: bytes
+    entry: Entry
+
+
+_decoder = msgspec.msgpack.Decoder(EndProof)
+
+
+def encode_end(proof: EndProof) -> bytes:
+    return msgspec.msgpack.encode(proof)
+
+
+def checked_end(context: PbftContext, data: bytes) -> EndProof | None:
+    """Decode and verify an end proof, or return None if it is invalid."""
+    try:
+        proof = _decoder.decode(data)
+        check_proof(proof.checkpoints)
+    except msgspec.MsgspecError, WireError:
+        return None
+    if not proof.checkpoints or proof_error(context, proof.checkpoints):
+        return None
+    checkpoint, entry = proof.checkpoints[0], proof.entry
+    if entry.kind != EPOCH or entry.index != checkpoint.index or link(proof.before, entry) != checkpoint.chain:
+        return None
+    return proof
 
 
 class Pbft:

@@ -12,8 +12,7 @@ from agent.consensus.machine.leases import Lease
 from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.state.bodies import LeaseBody, SessionBody
-from agent.consensus.state.clock import MachineClock
-from agent.consensus.state.context import StateContext
+from agent.consensus.state.context import MachineClock, StateContext
 from agent.consensus.state.kv import ttl_of
 from agent.consensus.state.lease_owners import attached_keys
 from agent.consensus.state.outcomes import answer_outcome, value_of

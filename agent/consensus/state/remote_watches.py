@@ -5,8 +5,7 @@ from functools import partial
 from agent.consensus.state.queries import KeyChange, Update
 from agent.consensus.state.remote_reads import RemoteReads, Subscription
 from agent.consensus.state.stats import StateStats
-from agent.consensus.state.watch_budget import WatchBudget, value_bytes
-from agent.consensus.state.watch_hub import Watch
+from agent.consensus.state.watch_hub import Watch, WatchBudget, value_bytes
 from agent.runtime.byte_budget import SMALL_RESPONSE_BYTES
 
 

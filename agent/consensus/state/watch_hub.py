@@ -6,6 +6,7 @@ So that the client of a quiet watch can always resume, it is told the revision w
 """
 
 import asyncio
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -15,8 +16,8 @@ from agent.consensus.machine.records import Event
 from agent.consensus.state import system_keys
 from agent.consensus.state.service import Service
 from agent.consensus.state.stats import StateStats
-from agent.consensus.state.watch_budget import WatchBudget, value_bytes
 from agent.runtime.api.config import ApiConfig
+from agent.runtime.byte_budget import SMALL_RESPONSE_BYTES, Claim, Use, shared_budget
 
 BATCH_MAX: Final = 1_024
 """Events per step, so that a watch catching up does not block the event loop."""
@@ -24,6 +25,36 @@ PROGRESS_PER_HISTORY: Final = 4
 """Progress reports while the history is replaced once."""
 PROGRESS_BYTES_MIN: Final = 65_536
 """Spares a young history, which is small but has dropped nothing, from a report for every write."""
+
+
+def value_bytes(events: Sequence[Event]) -> int:
+    return sum(len(event.record.value) for event in events if event.record is not None)
+
+
+class WatchBudget:
+    """Makes the watches of large values take turns, so that one change is not in memory once for each of them."""
+
+    def __init__(self) -> None:
+        self._budget = shared_budget()
+        self._claims: dict[Hashable, Claim] = {}
+
+    def admits(self, watch: Hashable, size: int, resume: Callable[[], None]) -> bool:
+        """Whether the watch may send this much now. If not, `resume` is called when it may.
+
+        From then on, its connection counts whatever the client does not read at once.
+        """
+        earlier = self._claims.get(watch)
+        if earlier is not None and not earlier.is_granted:
+            return False
+        self.drop(watch)
+        if earlier is not None or size <= SMALL_RESPONSE_BYTES or self._budget.has_room(Use.RESPONSE, size):
+            return True
+        self._claims[watch] = self._budget.wait(Use.RESPONSE, size, resume)
+        return False
+
+    def drop(self, watch: Hashable) -> None:
+        if (claim := self._claims.pop(watch, None)) is not None:
+            claim.release()
 
 
 class Sink(Protocol):

@@ -97,7 +97,7 @@ RENAMED: dict[str, str] = {
     "agent.consensus.modes.core.messages.Ask": "agent.consensus.modes.core.messages.EpochRequest",
     "agent.consensus.modes.core.messages.Ended": "agent.consensus.modes.core.messages.EpochEnded",
     "agent.consensus.pbft.durable.Piece": "agent.consensus.pbft.durable.RequestHeader",
-    "agent.consensus.pbft.ending.EndProof": "agent.consensus.pbft.end_proof.EndProof",
+    "agent.consensus.pbft.ending.EndProof": "agent.consensus.pbft.core.EndProof",
     "agent.consensus.pbft.messages.ReadAsk": "agent.consensus.pbft.messages.ReadRequest",
     "agent.consensus.pbft.messages.Vouch": "agent.consensus.pbft.messages.SnapshotAttestation",
     "agent.core.placement.deaths.Death": "agent.core.placement.poison_keys.OwnerCrash",

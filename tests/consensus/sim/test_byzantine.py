@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from agent.consensus.pbft.context import PROOFS
 from agent.consensus.pbft.core import Pbft
-from agent.consensus.pbft.evidence import PROOFS
 from agent.consensus.pbft.replica_state import Diverged
 from tests.harness.budget import sampled
 from tests.harness.consensus.adversaries import ADVERSARIES

@@ -49,7 +49,6 @@ from agent.consensus.modes.core.initial_state import (
     up_to_end,
 )
 from agent.consensus.modes.core.messages import EpochEnded, EpochMessage, EpochRequest
-from agent.consensus.modes.core.passthrough import passed, passes
 from agent.consensus.raft.messages import FastRecord
 from agent.consensus.replica import io
 from agent.consensus.replica.io import (
@@ -68,6 +67,48 @@ from agent.consensus.replica.io import (
 from agent.consensus.replica.log import EPOCH, MEMBERS, NOOP, Entry, Members, Recovered, SnapshotMeta
 
 _members: Final = msgspec.msgpack.Decoder(Members)
+_PASSING: Final[frozenset[type]] = frozenset((io.Wake, io.Stored, io.Storage, io.Applied, io.SnapshotTaken, io.Chunk, io.Unreachable))
+_EPOCH_MESSAGES: Final[frozenset[type]] = frozenset((EpochMessage, EpochEnded, EpochRequest))
+_REQUESTS: Final[frozenset[type]] = frozenset((io.Read, io.Change, io.Transfer))
+_RESPONSES: Final[frozenset[type]] = frozenset((io.Proposed, io.Refused, io.ReadReady))
+
+
+# Passes inputs and effects straight through during the first epoch, while the log has no epoch entries. This is the common case, and
+# inspecting everything would add a fifth to the core's cost.
+
+
+def passes(event: io.Input, tickets: set[int]) -> bool:
+    """Whether the input can go straight to the core. Records its ticket in `tickets` if needed."""
+    kind = type(event)
+    if kind in _PASSING:
+        return True
+    if type(event) is Receive:
+        return type(event.message) not in _EPOCH_MESSAGES
+    if type(event) is Propose:
+        return not event.kind
+    if kind in _REQUESTS:
+        tickets.add(event.ticket)  # type: ignore[union-attr]
+        return True
+    return False
+
+
+def passed(effects: tuple[Effect, ...], tickets: set[int], epoch_storage: EpochStorage) -> tuple[int, Entry | None]:
+    """Return how many leading effects can go straight to the host, and the last entry that they deliver.
+
+    Records their resolved tickets and writes. Passthrough is disabled while a membership or epoch entry awaits delivery.
+    """
+    last = None
+    for position, effect in enumerate(effects):
+        if type(effect) is Persist:
+            for entry in effect.entries:
+                if entry.kind >= MEMBERS:
+                    return position, last
+            epoch_storage.passed(effect)
+        elif type(effect) is Deliver:
+            last = effect.entries[-1]
+        elif tickets and type(effect) in _RESPONSES:
+            tickets.discard(effect.ticket)  # type: ignore[union-attr]
+    return len(effects), last
 
 
 class Epochs:
@@ -96,7 +137,7 @@ class Epochs:
         self._out: list[Effect] = []
         self._starting = True
         self._passthrough = False
-        """Whether inputs may take the shortcut in `passthrough.py`."""
+        """Whether inputs may take the shortcut that `passes` and `passed` implement."""
         self._initial = opened(epoch_storage, recovered)
         self._snapshot_due = self._initial.snapshot_due
         if self._initial.rest:

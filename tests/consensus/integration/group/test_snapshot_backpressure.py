@@ -7,7 +7,7 @@ from unittest.mock import Mock
 from agent.consensus.modes.core.epoch import ORDERED
 from agent.consensus.replica.log import Members
 from agent.consensus.snapshots import BACKLOG_BYTES_MAX, Snapshots
-from agent.consensus.wal import snapshots as files
+from agent.consensus.wal import store as files
 from agent.consensus.wal.core.log import WalConfig
 from agent.consensus.wal.interfaces import WalStats
 from tests.harness.wait import until

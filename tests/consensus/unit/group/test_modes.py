@@ -11,8 +11,7 @@ import pytest
 from agent.cli.commands.consensus_recover import recover
 from agent.cluster.gossip.facts import MemberInfo
 from agent.consensus.directory import ObservedMember
-from agent.consensus.keys import FILE, kept_key, keys_of, public_of
-from agent.consensus.lifecycle import beginning_of
+from agent.consensus.lifecycle import FILE, beginning_of, kept_key, keys_of, public_of
 from agent.consensus.machine.commands import CounterAdd, Put
 from agent.consensus.machine.envelope import TICK, encode_command, seal
 from agent.consensus.machine.machine import Machine, built_in

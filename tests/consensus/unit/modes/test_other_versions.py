@@ -10,7 +10,7 @@ from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.messages import Window
 from agent.consensus.messaging import Messenger
 from agent.consensus.modes.core import messages
-from agent.consensus.modes.selector import ModeSelector
+from agent.consensus.modes.switcher import ModeSelector
 from agent.runtime.peers.wire import REPLICA, Frame
 
 CASES = pytest.mark.parametrize(("version", "counted"), [(__version__, 3), ("99.0.0", 0)])

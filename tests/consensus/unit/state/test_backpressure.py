@@ -15,7 +15,7 @@ VALUE = b"v" * 900_000
 @pytest.fixture
 def budget(monkeypatch):
     budget = ByteBudget(2 * MIB)
-    for module in ("agent.runtime.api.server", "agent.consensus.state.watch_budget"):
+    for module in ("agent.runtime.api.server", "agent.consensus.state.watch_hub"):
         monkeypatch.setattr(f"{module}.shared_budget", lambda: budget)
     return budget
 

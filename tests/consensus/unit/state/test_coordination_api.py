@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("role")
 @pytest.fixture
 def stopped_rig(monkeypatch: pytest.MonkeyPatch) -> Iterator[StateRig]:
     """A rig whose machine time advances only through `pass_time`."""
-    for module in ("tests.harness.state.single_node", "agent.consensus.state.clock"):
+    for module in ("tests.harness.state.single_node", "agent.consensus.state.context"):
         monkeypatch.setattr(f"{module}.time", SimpleNamespace(monotonic=lambda: 0.0))
     with state_rig() as rig:
         yield rig
