@@ -1,6 +1,6 @@
 """The PostgreSQL shard router. docs/internals/database.md explains its protocols.
 
-**The path of a statement.** `listener` accepts a client, and `authentication` has a shard check its password. `client` relays statements
+**The path of a statement.** `listener` accepts a client, and has a shard check its password. `client` relays statements
 whose plan is cached straight from the socket callback. Everything else goes to the `session`, which handles one message at a time:
 
 1. `plan_cache` gets a plan from `agent.database.sql`.

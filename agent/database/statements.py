@@ -8,13 +8,14 @@ from functools import partial
 from time import monotonic
 from typing import Final, NamedTuple
 
-from agent.database import computed_settings, copying, reference_locks, reference_reads, routes, schema_statements
+from agent.database import computed_settings, copying, reference_reads, routes, schema_statements
 from agent.database.claims import ClaimRows
 from agent.database.copy_out import copy_out
 from agent.database.cross_shard import CrossShard
 from agent.database.cursors import Cursor, JoinedPortal
 from agent.database.inserts import Insert
 from agent.database.notifications import Notifications, Subscriber
+from agent.database.plan_cache import parsing
 from agent.database.postgres import wire
 from agent.database.postgres.connection import ServerConnection
 from agent.database.requests import Request
@@ -24,11 +25,54 @@ from agent.database.sql.create_as import split_create_as
 from agent.database.sql.errors import TOO_MANY_CONNECTIONS, SqlError
 from agent.database.sql.id_columns import duplicate_id_query, may_have_gained_duplicates
 from agent.database.sql.parameters import with_parameters
-from agent.database.sql.plan import Arguments, StatementPlan
+from agent.database.sql.plan import QUERY, Arguments, StatementPlan
+from agent.database.sql.reference_locks import plan_listing
 from agent.database.sql.shard_map import Schema
 from agent.database.transaction import ServerFull, Transaction
 
 _POLL_S: Final = 0.1
+_LOCKS: Final = StatementPlan(QUERY)
+_LOCKS.writes = True
+_KEYS_PER_STATEMENT: Final = 500
+Key = tuple[bytes, ...]
+
+
+async def lock_on_home(transaction: Transaction, server: ServerConnection, request: Request) -> None:
+    """Take a query's locks on reference rows on the home shard, following the plans of `agent.database.sql.reference_locks`.
+
+    Lock the reference rows that the request will lock on `server`. After a wait it may join other rows, so they are listed again.
+    """
+    table = transaction.plans.table
+    listing, locks = await parsing(request.sql, lambda: plan_listing(request.sql, table.map.schema))
+    widths = [len(lock.primary_key) for lock in locks]
+    held: list[set[Key]] = [set() for _ in locks]
+    while True:
+        listed = await _list_keys(await Cursor.open(transaction, server, request.derive(listing)), widths)
+        needed = [sorted(keys - already) for keys, already in zip(listed, held, strict=True)]
+        if not any(needed):
+            return
+        home = await transaction.join(table.home)
+        await transaction.admit([home], _LOCKS)
+        transaction.commit_order.note_activity()
+        for lock, keys, already in zip(locks, needed, held, strict=True):
+            for start in range(0, len(keys), _KEYS_PER_STATEMENT):
+                await home.execute(lock.sql(keys[start : start + _KEYS_PER_STATEMENT]))
+            already.update(keys)
+        await transaction.see_earlier_commits([server])
+
+
+async def _list_keys(cursor: Cursor, widths: list[int]) -> list[set[Key]]:
+    """Split the last columns of each row into keys of these widths."""
+    keys: list[set[Key]] = [set() for _ in widths]
+    while rows := await cursor.take():
+        for row in rows:
+            values: list[bytes | None] = []
+            wire.read_values(row, 0, values)
+            start = len(values) - sum(widths)
+            for found, width in zip(keys, widths, strict=True):
+                found.add(tuple(value or b"" for value in values[start : start + width]))
+                start += width
+    return keys
 
 
 class Local(NamedTuple):
@@ -127,7 +171,7 @@ class Executor:
         if isinstance(target, ServerConnection):
             placed = OnServer(target, request)
             if plan.locks_references and target.shard != transaction.plans.table.home:
-                await reference_locks.lock_on_home(transaction, target, request)
+                await lock_on_home(transaction, target, request)
             is_whole_transaction = standalone and transaction.client.status == wire.IDLE and len(transaction.servers) == 1
             if plan.writes_references or not is_whole_transaction:
                 await reference_reads.remember(transaction, plan, target, request)

@@ -1,14 +1,53 @@
 """Gives a new shard the home shard's current schema and reference rows."""
 
+from contextlib import suppress
+from typing import Final, NamedTuple
+
 import psycopg
 
-from agent.database.admin import catalog_facts, installation, layout, migrations, reference_copies, replay
+from agent.database.admin import installation, layout, migrations, reference_copies, replay
 from agent.database.admin.cluster import AdminError, Cluster, Server
 from agent.database.sql.ddl import adapt, register_sql
 from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import SETTLE, keyed_routines_sql
 from agent.database.sql.schema_rules import check_identical
 from agent.database.sql.shard_map import Schema, ShardMap
+
+_FACTS: Final = t"SELECT * FROM pilotfish.object_facts() UNION SELECT * FROM pilotfish.role_facts()"
+
+
+class _Fact(NamedTuple):
+    subject: str
+    text: str
+    establish: str | None
+    undo: str | None
+
+
+def align_catalog(home: Server, server: Server) -> None:
+    """Give a new shard the home shard's privileges, comments and settings, and name any difference that remains.
+
+    Runs in the caller's transaction, which must roll back on an error.
+    """
+    missing, extra = _differences(home, server)
+    conflicts = {fact for fact in extra if fact.undo is None}  # such as another value of a setting, which is not ours to overwrite
+    statements = [fact.undo for fact in extra] + [fact.establish for fact in missing]
+    for statement in filter(None, statements):
+        with suppress(psycopg.errors.InsufficientPrivilege), server.connection.transaction():
+            server.run(verbatim(statement))
+    missing, extra = _differences(home, server)
+    lines = [f"only on shard {home.name}: {fact.subject} {fact.text}" for fact in missing]
+    lines += [f"only on shard {server.name}: {fact.subject} {fact.text}" for fact in extra | conflicts]
+    if lines:
+        raise AdminError("\n  ".join([f"shard {server.name} would have other rules; make these equal, then add it again:", *sorted(lines)]))
+
+
+def _differences(home: Server, server: Server) -> tuple[set[_Fact], set[_Fact]]:
+    """The facts that the new shard lacks, and those that only it has. Either server may have roles and extensions for other purposes."""
+    wanted = {_Fact(*row) for row in home.run(_FACTS)}
+    found = {_Fact(*row) for row in server.run(_FACTS)}
+    shared_subjects = {fact.subject for fact in wanted & found}
+    different = {fact for fact in wanted ^ found if fact.subject in shared_subjects}
+    return different & wanted, different & found
 
 
 def provision(cluster: Cluster, server: Server, shard_map: ShardMap, has_schema: bool) -> None:
@@ -22,7 +61,7 @@ def provision(cluster: Cluster, server: Server, shard_map: ShardMap, has_schema:
     references = [name for name, table in shard_map.schema.tables.items() if table.reference]
     reference_copies.copy_tables(cluster, server, references)
     layout.interleave(server, layout.floors(home))  # above any imported id
-    catalog_facts.align(home, server)
+    align_catalog(home, server)
 
 
 def _create_schema(cluster: Cluster, server: Server, schema: Schema) -> None:

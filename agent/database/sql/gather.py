@@ -5,30 +5,34 @@ so it has the client's role and settings, and sees the client's writes.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
+from google.protobuf.message import Message
 from msgspec.structs import replace
 from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.analysis import Analysis, Scope, TableUse
+from agent.database.sql.division import subquery_divides
 from agent.database.sql.effects import calls_need_home, refuse_keyed_calls
 from agent.database.sql.errors import ONE_KEY, SqlError, unsupported
-from agent.database.sql.grouping import keep_grouping
 from agent.database.sql.hashing import INTEGER, bucket_sql
 from agent.database.sql.introspection import substitute
 from agent.database.sql.packing import packed, unpacked
 from agent.database.sql.quoting import identifier
+from agent.database.sql.rewrite import column_of
 from agent.database.sql.scatter import ROWS, TYPE, anchor_of, concatenates, has_unrepeatable_part, split
 from agent.database.sql.shard_map import Schema, ShardMap
 from agent.database.sql.syntax import (
     add_condition,
+    children,
     conjuncts,
     deparse,
     expression,
     expression_sql,
     find,
+    group_expressions,
     kind_of,
     names,
     parse,
@@ -36,7 +40,6 @@ from agent.database.sql.syntax import (
     statement_sql,
 )
 from agent.database.sql.views import resolve_views
-from agent.database.sql.with_writes import SpreadWrite, spread_write
 from agent.database.sql.write_barrier import OWN_ROWS, add_barrier, must_wait, needs_barrier
 
 OWNED: Final = "pilotfish_owned"
@@ -46,6 +49,126 @@ _PLACEHOLDERS: Final = re.compile(rf"{ROWS}|{TYPE}|{OWNED}|{OWN_ROWS}".encode(),
 _STRICT_TESTS: Final = (pg.AEXPR_OP, pg.AEXPR_OP_ANY, pg.AEXPR_IN, pg.AEXPR_LIKE, pg.AEXPR_ILIKE, pg.AEXPR_BETWEEN)
 _FILTER_KEYS_MAX: Final = 100
 _WRAPPERS: Final = ("explain_stmt", "declare_cursor_stmt", "copy_stmt")
+_WITHOUT_EQUALITY: Final = ("json", "jsonpath", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle")
+
+
+class SpreadWrite(NamedTuple):
+    """A WITH query that is an UPDATE or DELETE which every shard can run on its own rows."""
+
+    query: pg.CommonTableExpr
+    table: TableUse
+    """The table that it writes."""
+    stays_on_shards: bool
+    """The statement inserts the returned rows under the same keys. Otherwise it is a query, which needs them gathered."""
+
+
+def spread_write(node: pg.Node, analysis: Analysis, schema: Schema) -> SpreadWrite | None:
+    """The statement's only WITH query, if it may write to several shards and the rest of the statement allows that."""
+    if kind_of(node) not in ("select_stmt", "insert_stmt") or analysis.locks_rows or analysis.catalogs:
+        return None
+    clause = getattr(node, kind_of(node)).with_clause
+    if len(clause.ctes) != 1 or clause.recursive:
+        return None
+    query = clause.ctes[0].common_table_expr
+    if kind_of(query.ctequery) not in ("update_stmt", "delete_stmt"):
+        return None
+    inner = Analysis(query.ctequery, schema)
+    table = anchor_of(query.ctequery, inner, schema)
+    if table is None or not table.written or _has_one_key(table):
+        return None
+
+    outer_uses = analysis.uses[len(inner.uses) :]  # the analysis visits WITH first
+    if kind_of(node) == "select_stmt":
+        # The query must not see the write, which other shards have already done.
+        reads_other_sharded_rows = any(use.table.key for use in outer_uses)
+        has_rows = bool(getattr(query.ctequery, kind_of(query.ctequery)).returning_clause.exprs)
+        return SpreadWrite(query, table, stays_on_shards=False) if has_rows and not reads_other_sharded_rows else None
+    if len(outer_uses) == 1 and _inserts_under_same_keys(node.insert_stmt, outer_uses[0], analysis, schema):
+        return SpreadWrite(query, table, stays_on_shards=True)
+    return None
+
+
+def _has_one_key(table: TableUse) -> bool:
+    return table.keys is not None and len(table.keys) == 1 and not table.keys[0].is_array
+
+
+def _inserts_under_same_keys(insert: pg.InsertStmt, target: TableUse, analysis: Analysis, schema: Schema) -> bool:
+    source = insert.select_stmt.select_stmt
+    reads_rows_once = len(find(insert.select_stmt, pg.RangeVar)) == 1
+    other_parts = (insert.on_conflict_clause, insert.returning_clause)
+    if not reads_rows_once or any(find(part, pg.SubLink) for part in other_parts):
+        return False
+    if len(source.from_clause) != 1 or not source.from_clause[0].HasField("range_var"):
+        return False
+    returned = analysis.returned_rows_with_key_of(target, written=analysis.uses[0])
+    return returned is not None and subquery_divides(source, (returned.alias, returned.table.key), schema)
+
+
+def keep_grouping(analysis: Analysis, gathered: list[TableUse], aggregates: frozenset[str]) -> None:
+    """Keep GROUP BY valid when a table is replaced with its gathered rows.
+
+    GROUP BY a primary key allows the table's other columns, but a subquery has no primary key. So these columns are grouped too.
+    """
+    for query, scope in analysis.selects:
+        for use in scope.aliases.values():
+            if use is not None and use in gathered and use.table.primary_key:
+                _group_dependent_columns(query, scope, use, aggregates)
+
+
+def _group_dependent_columns(query: pg.SelectStmt, scope: Scope, use: TableUse, aggregates: frozenset[str]) -> None:
+    grouped = {column_of(item, use) for item in group_expressions(query)}
+    if not grouped.issuperset(use.table.primary_key):
+        return
+    used = [names(column.fields) for part in _outputs(query) for column in find(part, pg.ColumnRef)]
+    whole_row = ([""], [use.alias, ""], [use.alias])
+    for column, type_name in use.table.columns.items():
+        if column in grouped or not any(parts in ([column], [use.alias, column], *whole_row) for parts in used):
+            continue
+        if type_name.removeprefix("_") in _WITHOUT_EQUALITY:
+            _expand_stars(query, scope, use)
+            _aggregate_column(query, use, column, aggregates)
+        else:
+            query.group_clause.append(expression(identifier(use.alias, column)))
+
+
+def _outputs(query: pg.SelectStmt) -> list[pg.Node]:
+    return [*query.target_list, query.having_clause, *query.sort_clause]
+
+
+def _expand_stars(query: pg.SelectStmt, scope: Scope, use: TableUse) -> None:
+    for position in reversed(range(len(query.target_list))):
+        parts = names(query.target_list[position].res_target.val.column_ref.fields)
+        if parts == [use.alias, ""] or (parts == [""] and len(scope.aliases) == 1):
+            del query.target_list[position]
+            for column in reversed(use.table.columns):
+                target = pg.ResTarget(val=expression(identifier(use.alias, column)))
+                query.target_list.insert(position, pg.Node(res_target=target))
+
+
+def _aggregate_column(query: pg.SelectStmt, use: TableUse, column: str, aggregates: frozenset[str]) -> None:
+    """A column that cannot be grouped has one value in each group, so any_value returns it."""
+    for item in query.target_list:
+        value = item.res_target.val
+        while value.HasField("type_cast"):
+            value = value.type_cast.arg
+        if column_of(value, use) == column:
+            item.res_target.name = item.res_target.name or column
+    outside = [node for part in _outputs(query) for node in _outside_aggregates(part, aggregates)]
+    references = [node for node in outside if column_of(node, use) == column]
+    for node in references:
+        node.CopyFrom(expression(f"pg_catalog.any_value({identifier(use.alias, column)})"))
+
+
+def _outside_aggregates(node: Message, aggregates: frozenset[str]) -> Iterator[pg.Node]:
+    """The expressions of one query level that no aggregate encloses."""
+    if isinstance(node, pg.SelectStmt):
+        return
+    if isinstance(node, pg.FuncCall) and names(node.funcname)[-1] in aggregates and not node.HasField("over"):
+        return
+    if isinstance(node, pg.Node):
+        yield node
+    for child in children(node):
+        yield from _outside_aggregates(child, aggregates)
 
 
 @dataclass(slots=True)
@@ -100,7 +223,7 @@ class Gather:
     reads_in_place: bool = False
     """The final statement also reads unsharded or reference tables, which have not been gathered."""
     has_barrier: bool = False
-    """Its write, which is the final statement or else the only source, waits at the barrier of `agent.database.write_barrier`."""
+    """Its write, which is the final statement or else the only source, waits at the barrier of `agent.database.cross_shard`."""
 
     def final_sql(self, rows: Sequence[bytes], local: bool) -> bytes:
         """`rows` has one set-returning expression per source."""

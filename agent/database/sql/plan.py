@@ -189,7 +189,7 @@ class StatementPlan:
         self.scatters = False
         """Each shard can run it unchanged, and the result is the concatenation of theirs."""
         self.needs_barrier = False
-        """It is a write that scatters, but only with the condition of `agent.database.write_barrier`."""
+        """It is a write that scatters, but only with the condition of `agent.database.cross_shard`."""
         self.limit: KeySource | None = None
         """The LIMIT of a statement that scatters."""
         self.replaceable: list[int] = []

@@ -1,4 +1,4 @@
-"""Finds the writes that need the barrier of `agent.database.write_barrier`, and adds it to them."""
+"""Finds the writes that need the barrier of `agent.database.cross_shard`, and adds it to them."""
 
 from typing import Final
 

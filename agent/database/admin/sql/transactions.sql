@@ -60,7 +60,7 @@ EXCEPTION
     WHEN lock_not_available THEN mark := NULL;
 END $$;
 
--- A write's first or second barrier, which agent/database/write_barrier.py explains. False if the router has dismissed the write.
+-- A write's first or second barrier, which agent/database/cross_shard.py explains. False if the router has dismissed the write.
 CREATE OR REPLACE FUNCTION pilotfish.pass_barrier(number int, OUT may_write boolean) LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 AS $$
 BEGIN
