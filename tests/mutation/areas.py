@@ -52,7 +52,7 @@ AREAS = {
             "roleplay/browser/gateway.py",
             "roleplay/browser/tokens.py",
             "runtime/api/user_*.py",
-            "documents/api/rules.py",
+            "documents/api/endpoints.py",
             "roleplay/chat/rules.py",
         ],
         ["roleplay/unit/browser", "roleplay/integration/browser"],
@@ -103,7 +103,7 @@ AREAS = {
         ["roleplay/unit/cells", "roleplay/sim/cells", "roleplay/integration/cells"],
     ),
     "admission": Area(
-        [f"proxy/routing/{name}.py" for name in ("admission", "concurrency", "gradient", "overload", "stall", "stuck")],
+        [f"proxy/routing/{name}.py" for name in ("admission", "concurrency", "gradient", "overload", "stall")],
         ["proxy/unit/routing", "proxy/property/routing", "proxy/sim/routing"],
     ),
     "planner": Area(

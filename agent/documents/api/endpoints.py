@@ -1,6 +1,6 @@
-"""Declares the routes of the document and subject APIs. `routes.py` serves them."""
+"""Declares the routes of the document and subject APIs, with their access and browser rules."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -8,11 +8,87 @@ from msgspec import Struct
 
 from agent.core.access import RequiredGrant
 from agent.core.schema import ANYTHING, Named
-from agent.documents.api import responses, rules
+from agent.documents.api import responses
 from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.indexes.planner import DocumentQuery
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Parameter, ShortForm, for_browsers, needs
+from agent.runtime.api.declaration import Api, Endpoint, Parameter, ShortForm, for_browsers, needs, operation_of, path_of
+from agent.runtime.api.user_request import UserRequest, forbidden, quoted
+
+# -- access rules
+
+
+def read_documents(call: Call) -> Iterator[RequiredGrant]:
+    """A listing with `id` needs only that document."""
+    is_listing = b"/" not in call.plan.name
+    only = call.plan.parameters.get("id", b"") if is_listing else b""
+    yield RequiredGrant("documents", "read", path_of(call) + only)
+
+
+def read_collection(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents", "read", path_of(call))
+
+
+def write_document(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents", "write", path_of(call))
+
+
+def all_documents(call: Call) -> Iterator[RequiredGrant]:
+    """A subject's data may be in any collection."""
+    yield RequiredGrant("documents", operation_of(call), b"")
+
+
+# -- browser rules: documents
+
+
+def own_document(request: UserRequest) -> None:
+    collection, _, document = request.name.partition("/")
+    request.require("collection", request.grant.collections, collection, write=request.method != "GET")
+    request.require_own("document", document)
+    request.pass_token()
+
+
+def own_document_or_listing(request: UserRequest) -> None:
+    if "/" in request.name:
+        if "id" in request.parameters or "prefix" in request.parameters:
+            raise forbidden("id and prefix apply only to listings")
+        own_document(request)
+        return
+    request.require("collection", request.grant.collections, request.name, write=False)
+    if only := request.parameter("id"):
+        request.require_own("id", only)
+    else:
+        request.narrow_prefix()
+
+
+def update_own_document(request: UserRequest) -> None:
+    own_document(request)
+    request.set_field_to_user("subject")
+
+
+def write_own_json(request: UserRequest) -> None:
+    own_document(request)
+    request.set_parameter_to_user("subject")
+
+
+# -- browser rules: subjects
+
+
+def _require_subject(request: UserRequest, action: str, is_granted: bool) -> None:
+    if not is_granted or request.name != request.grant.user:
+        raise forbidden(f"the token may not {action} the data of {quoted(request.name)}")
+    request.parameters["persona"] = b"false"
+
+
+def export_own_data(request: UserRequest) -> None:
+    _require_subject(request, "export", request.grant.export)
+    request.parameters["user_only"] = b"true"
+
+
+def erase_own_data(request: UserRequest) -> None:
+    _require_subject(request, "erase", request.grant.erase)
+    if request.method == "DELETE":
+        request.parameters["user_only"] = b"true"
 
 
 class RepairRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -75,8 +151,8 @@ _DOCUMENTS: Final = (
         summary="Read a document",
         query=for_browsers(*CONSISTENCY),
         response=responses.Document,
-        access=rules.read_documents,
-        browser=rules.own_document_or_listing,
+        access=read_documents,
+        browser=own_document_or_listing,
         whole_path=True,
         is_live=True,
         short_form=ShortForm(
@@ -94,8 +170,8 @@ _DOCUMENTS: Final = (
         query=for_browsers(*CONSISTENCY, TTL, STARTED),
         body=DocumentUpdate,
         response=responses.DocumentWritten,
-        access=rules.write_document,
-        browser=rules.update_own_document,
+        access=write_document,
+        browser=update_own_document,
         whole_path=True,
     ),
     DocumentEndpoint(
@@ -106,8 +182,8 @@ _DOCUMENTS: Final = (
         query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED),
         body=_JSON_OBJECT,
         response=responses.DocumentWritten,
-        access=rules.write_document,
-        browser=rules.write_own_json,
+        access=write_document,
+        browser=write_own_json,
         whole_path=True,
     ),
     DocumentEndpoint(
@@ -118,8 +194,8 @@ _DOCUMENTS: Final = (
         query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED),
         body=_JSON_OBJECT,
         response=responses.DocumentWritten,
-        access=rules.write_document,
-        browser=rules.write_own_json,
+        access=write_document,
+        browser=write_own_json,
         whole_path=True,
     ),
     DocumentEndpoint(
@@ -129,8 +205,8 @@ _DOCUMENTS: Final = (
         summary="Delete a document",
         query=for_browsers(*CONSISTENCY),
         response=responses.DocumentWritten,
-        access=rules.write_document,
-        browser=rules.own_document,
+        access=write_document,
+        browser=own_document,
         whole_path=True,
     ),
     DocumentEndpoint(
@@ -141,7 +217,7 @@ _DOCUMENTS: Final = (
         query=CONSISTENCY,
         body=DocumentQuery,
         response=responses.DocumentPage,
-        access=rules.read_collection,
+        access=read_collection,
         is_query=True,
     ),
 )
@@ -191,8 +267,8 @@ _SUBJECTS: Final = (
         summary="Export a user's or persona's data",
         query=for_browsers(AFTER, WAIT, PERSONA, USER_ONLY),
         response=responses.SubjectExport,
-        access=rules.all_documents,
-        browser=rules.export_own_data,
+        access=all_documents,
+        browser=export_own_data,
         browser_cost=20,
         is_audited=True,
     ),
@@ -203,8 +279,8 @@ _SUBJECTS: Final = (
         summary="Erase a user's or persona's data everywhere",
         query=for_browsers(WAIT, REPEAT_AFTER, PERSONA, USER_ONLY),
         response=responses.SubjectErasure,
-        access=rules.all_documents,
-        browser=rules.erase_own_data,
+        access=all_documents,
+        browser=erase_own_data,
         browser_cost=100,
         is_audited=True,
     ),
@@ -215,8 +291,8 @@ _SUBJECTS: Final = (
         summary="Check an erasure",
         query=for_browsers(WAIT, PERSONA),
         response=responses.SubjectErasure,
-        access=rules.all_documents,
-        browser=rules.erase_own_data,
+        access=all_documents,
+        browser=erase_own_data,
         browser_cost=20,
     ),
 )

@@ -12,18 +12,18 @@ from agent.documents.engine import backfill
 from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import sweeper
 from agent.documents.partitions.leases import LEASE_S, NO_ADDRESS, RENEW_S, Candidate, LeaseKeeper, Leases, sole_lease
+from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import peer_name
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.storage.database import ReadOnlyError, RefusedError, StorageError
+from agent.documents.storage.database import Database, ReadOnlyError, RefusedError, StorageError
 from agent.documents.storage.formats import FORMAT
 from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
 from agent.documents.stored_names import FlagPrefix
 from agent.documents.upkeep.bootstrap import start_serving
-from agent.documents.upkeep.size import stored_bytes
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import IDLE_TICK_S, until_tick
 
@@ -41,6 +41,25 @@ FAILED_WORK_PAUSE_S: Final = 2.0
 DEPARTURE_S: Final = 10.0
 RIVAL_WAIT_S: Final = 2 * LEASE_S
 """A lease that lasts this long is being renewed, unlike the one that this agent has left behind in a crash."""
+_SQLITE: Final = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+_POSTGRES: Final = """
+SELECT coalesce(sum(relation.relpages + coalesce(toast.relpages, 0)), 0) * current_setting('block_size')::bigint
+FROM pg_class relation LEFT JOIN pg_class toast ON toast.oid = relation.reltoastrelid
+WHERE relation.relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('@replica'))
+"""
+
+
+def stored_bytes(store: PartitionedStore) -> int:
+    """Measure the store for a metric, from the database's own statistics, so that it needs no scan and no lock on a table.
+
+    The size of the tables and indexes on the servers that work. Call it on the storage thread.
+    """
+    return sum(_size_of(server.database) for index, server in enumerate(store.servers) if index not in store.down)
+
+
+def _size_of(database: Database) -> int:
+    ((size,),) = database.query(_POSTGRES if database.shared else _SQLITE)
+    return int(size)
 
 
 class Upkeep:

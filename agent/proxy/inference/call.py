@@ -20,8 +20,7 @@ from agent.proxy.inference.core.credentials import intended_among, response_with
 from agent.proxy.inference.core.owner_search import only_routes, services_behind
 from agent.proxy.inference.core.service import model_service, service_for
 from agent.proxy.inference.core.stats import OTHER, Labels
-from agent.proxy.inference.error_response import ErrorResponse, is_retryable
-from agent.proxy.inference.fallback import FailedAttempt, FallbackChain
+from agent.proxy.inference.fallback import ErrorResponse, FailedAttempt, FallbackChain, is_retryable
 from agent.proxy.inference.forward import ModelForward
 from agent.proxy.inference.held_response import HeldResponse, is_plain
 from agent.proxy.inference.request import ModelRequest

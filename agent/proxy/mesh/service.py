@@ -1,12 +1,17 @@
 """Exchanges endpoints, load, endpoint health and purges between the proxy and the cluster. Requests never wait for it."""
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from time import time
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from agent.cache.http.config import CachePolicy
+from agent.cache.http.hot import hottest
+from agent.cache.http.outbox import Outbox
 from agent.cache.http.rules import key_of
-from agent.cluster.gossip.facts import EndpointFact, EndpointReports, EndpointState, Health, Load
+from agent.cache.http.store import CacheStore
+from agent.cluster.gossip.bloom import Builder
+from agent.cluster.gossip.facts import EndpointFact, EndpointReports, EndpointState, Health, HotKeys, Load
 from agent.cluster.gossip.interfaces import AnnouncedEndpoint, LocalFacts, PurgeResult, ReportedLoad
 from agent.cluster.gossip.invalidation import OBJECT_KINDS
 from agent.cluster.gossip.messages import Invalidation
@@ -16,9 +21,6 @@ from agent.proxy.announcer import Announcer
 from agent.proxy.cache.purging import KINDS, purge
 from agent.proxy.config import Announcement
 from agent.proxy.load import AppReport, LoadMeter
-from agent.proxy.mesh.hot_keys import HotDigest
-from agent.proxy.mesh.load_probes import LoadProbes
-from agent.proxy.mesh.url_outbox import UrlInvalidation, url_outbox
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.directory import FAILED, PRESENT, Directory
 from agent.proxy.routing.endpoint import EndpointSpec
@@ -28,6 +30,7 @@ from agent.proxy.routing.predictive.load_report import REPORTED
 from agent.proxy.routing.zones import latency_class
 from agent.runtime.pod import pod_namespace
 from agent.runtime.resolver import is_name
+from agent.runtime.task_set import TaskSet
 
 if TYPE_CHECKING:
     from agent.cluster.snapshot import Row
@@ -40,6 +43,131 @@ MEMBERS_SCANNED_PER_S: Final = 200
 DEFAULT_POLICY: Final = CachePolicy()
 WITHDRAW_S: Final = 0.5
 """Minimum delay between withdrawing announcements and closing listeners. Gossip reaches 1,000 members sooner."""
+KEYS: Final = 768
+"""Gives a 960-byte filter, which must fit in one gossip packet."""
+SCAN_INTERVAL_S: Final = 30
+"""Seconds between cache scans."""
+EMPTY_SCAN_INTERVAL_S: Final = 5
+"""Seconds between cache scans while no key is hot."""
+ADDED_PER_S: Final = 128
+"""Adding this many keys takes about half a millisecond."""
+CHANGED_MIN: Final = 0.1
+"""The published filter is rebuilt only if more than this fraction of the keys changed."""
+OLD_S: Final = 5.0
+"""Age at which a report triggers a probe. Half its lifetime (`advice.FRESH_S`), which leaves time for the response."""
+PROBES_PER_S: Final = 8
+"""About 2 kB/s, enough to keep 40 members fresh."""
+IN_USE_S: Final = 10.0
+"""Endpoints idle for this long are not probed."""
+WAIT_S: Final = 1.0
+AGAIN_S: Final = 2.0
+"""Minimum interval between probes of one member, whether or not it responded."""
+
+
+class UrlInvalidation(NamedTuple):
+    """An invalidation of one URL or, if `host` is empty, a soft purge of the whole service."""
+
+    service: str
+    host: bytes = b""
+    target: bytes = b""
+
+
+def url_outbox() -> Outbox[UrlInvalidation]:
+    """The outbox for the URLs that unsafe requests invalidate."""
+    return Outbox(merge=lambda queued, _: queued, widen=lambda invalidation: UrlInvalidation(invalidation.service))
+
+
+class LoadProbes:
+    """Probes the load of members that receive requests but whose last report is stale.
+
+    Load gossip has a cluster-wide budget (`agent.cluster.gossip.damper`), so updates are rare in a large cluster. Probes are rate-limited
+    and go to the stalest member first. If a probe is not answered, the old report expires as usual.
+    `fetch_load` fetches a member's load, or raises LookupError or TimeoutError. `on_load(member, load, now)` receives each result.
+    """
+
+    def __init__(self, fetch_load: Callable[[str, float], Awaitable[Load]], on_load: Callable[[str, Load, float], None]) -> None:
+        self._ask = fetch_load
+        self._heard = on_load
+        self._probed_at: dict[str, float] = {}
+        self._requests: dict[str, tuple[int, float]] = {}
+        """Address → (request count, time it last changed)."""
+        self._tasks = TaskSet()
+        self.sent = 0
+        self.answered = 0
+
+    def tick(self, clusters: Iterable[Cluster], members: Mapping[str, list[str]], reported_at: Callable[[str], float], now: float) -> None:
+        """Call every second. `members` maps names to announced addresses; `reported_at` gives an address's last report time."""
+        used = self._used(clusters, now)
+        self._probed_at = {member: at for member, at in self._probed_at.items() if now - at < AGAIN_S}
+        stale: list[tuple[float, str]] = []
+        for member, addresses in members.items():
+            if member in self._probed_at or not any(address in used for address in addresses):
+                continue
+            at = min(reported_at(address) for address in addresses)
+            if now - at > OLD_S:
+                stale.append((at, member))
+        for _, member in sorted(stale)[:PROBES_PER_S]:
+            self._probed_at[member] = now
+            self.sent += 1
+            self._tasks.start(self._probe(member, now))
+
+    def stop(self) -> None:
+        self._tasks.cancel()
+
+    async def _probe(self, member: str, now: float) -> None:
+        try:
+            load = await self._ask(member, WAIT_S)
+        except LookupError, TimeoutError, ValueError, RuntimeError:
+            return  # its report expires
+        self.answered += 1
+        self._heard(member, load, now)
+
+    def _used(self, clusters: Iterable[Cluster], now: float) -> set[str]:
+        requests: dict[str, tuple[int, float]] = {}
+        for cluster in clusters:
+            for endpoint in cluster.endpoints:
+                count, at = self._requests.get(endpoint.address, (0, float("-inf")))
+                requests[endpoint.address] = (endpoint.requests, now) if endpoint.requests != count else (count, at)
+        self._requests = requests
+        return {address for address, (_, at) in requests.items() if now - at < IN_USE_S}
+
+
+class HotDigest:
+    """Incrementally builds the digest of this agent's most requested cache keys.
+
+    Call `tick` every second. `value` is the digest to publish, or None if no key is hot.
+    """
+
+    def __init__(self) -> None:
+        self.value: HotKeys | None = None
+        self._keys: frozenset[bytes] = frozenset()
+        self._building: Builder | None = None
+        self._pending: list[bytes] = []
+        self._wait = 0
+
+    def tick(self, store: CacheStore) -> None:
+        if self._building is not None:
+            batch, self._pending = self._pending[:ADDED_PER_S], self._pending[ADDED_PER_S:]
+            for key in batch:
+                self._building.add(key)
+            if not self._pending:
+                self.value, self._building = self._building.value, None
+            return
+        self._wait -= 1
+        if self._wait <= 0:
+            self._scan(store)
+            self._wait = SCAN_INTERVAL_S if self._keys else EMPTY_SCAN_INTERVAL_S
+
+    def _scan(self, store: CacheStore) -> None:
+        found = hottest(store, time(), KEYS)
+        keys = frozenset(found)
+        if len(keys ^ self._keys) <= CHANGED_MIN * len(self._keys):
+            return
+        self._keys = keys
+        if not keys:
+            self.value = None
+        else:
+            self._building, self._pending = Builder(len(found)), found
 
 
 class MeshNode(Protocol):

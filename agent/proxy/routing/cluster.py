@@ -5,21 +5,20 @@ A pick compares two endpoints, never all. `agent.proxy.routing.endpoint_set` det
 
 from collections import OrderedDict
 from collections.abc import Callable
+from math import log2
 from typing import Any, Final
 
+from agent.core.backoff import exponential_delay_s
 from agent.core.breaker import CLOSED, HALF_OPEN, STATE_NAMES, CircuitBreaker
 from agent.core.breaker_config import Breaker
 from agent.core.statuses import EndpointStatus, UpstreamStatus
 from agent.proxy.routing.admission import ADMITTED, BREAKER_OPEN, CONFIGURED_LIMIT, QUEUE_TOO_LONG, REQUESTS_MAX, VERDICTS
 from agent.proxy.routing.balance import Chooser
-from agent.proxy.routing.budget import RetryBudget, RetryEvidence, full_jitter_s
 from agent.proxy.routing.concurrency import ConcurrencyLimit
 from agent.proxy.routing.config import Retries, Service
 from agent.proxy.routing.endpoint import CANCELLED, LOCAL, NON_FAILURE_OUTCOMES, OK, TIMEOUT, Endpoint, record_outcome
 from agent.proxy.routing.endpoint_set import EndpointSet
-from agent.proxy.routing.latency import LatencyWindow
 from agent.proxy.routing.stall import operation_of
-from agent.proxy.routing.state_owners import StateOwners
 
 SPILL_FACTOR: Final = 3.0
 """A request spills to a remote endpoint if the local one costs this many times as much. Local costs below `ewma_initial` are not compared,
@@ -30,6 +29,130 @@ AVAILABLE: Final = ("usable", "throttled")
 PICKS_MAX: Final = 4
 HASHED_PICKS_MAX: Final = 32
 """The keys of a failed region must land on one endpoint each, even if that region has most of the ring."""
+FUTILE_MAX: Final = 3
+PROBE_EVERY: Final = 10
+FUTILE_LASTS_S: Final = 60.0
+BUCKETS: Final = 160
+_PER_OCTAVE: Final = 8
+_LOWEST_S: Final = 0.00005
+IDS_MAX: Final = 16_384
+
+
+class StateOwners:
+    """Remembers which endpoint holds a piece of server-side state, such as an MCP session or a stored model response.
+
+    Keeps hashes of the most recently used ids, which may be secret. A forgotten id costs a search, not an error.
+    """
+
+    def __init__(self) -> None:
+        self._addresses: OrderedDict[int, str] = OrderedDict()
+
+    def address_of(self, state_id: bytes) -> str:
+        return self._addresses.get(hash(state_id), "")
+
+    def remember(self, state_id: bytes, address: str) -> None:
+        key = hash(state_id)
+        self._addresses[key] = address
+        self._addresses.move_to_end(key)
+        if len(self._addresses) > IDS_MAX:
+            self._addresses.popitem(last=False)
+
+
+class LatencyWindow:
+    """Recent latencies in logarithmic buckets: cheap to record, good enough for a percentile.
+
+    A latency histogram in two half-windows. Samples go into the newer half, and percentiles use both.
+    """
+
+    def __init__(self) -> None:
+        self._young = [0] * BUCKETS
+        self._old = [0] * BUCKETS
+        self.count = 0
+        self._old_count = 0
+
+    def record(self, latency_s: float) -> None:
+        index = 0 if latency_s <= _LOWEST_S else int(log2(latency_s / _LOWEST_S) * _PER_OCTAVE)
+        if index >= BUCKETS:
+            index = BUCKETS - 1
+        self._young[index] += 1
+        self.count += 1
+
+    def rotate(self) -> None:
+        """Drop the older half-window and start a new one."""
+        self._old = self._young
+        self._old_count = self.count
+        self._young = [0] * BUCKETS
+        self.count = 0
+
+    def percentile(self, share: float) -> float:
+        """Return the given quantile of recent latencies in seconds, or 0.0 with fewer than 20 samples."""
+        total = self.count + self._old_count
+        if total < 20:
+            return 0.0
+        wanted = share * total
+        seen = 0
+        for index in range(BUCKETS):
+            seen += self._young[index] + self._old[index]
+            if seen >= wanted:
+                return float(_LOWEST_S * 2.0 ** ((index + 1) / _PER_OCTAVE))
+        return float(_LOWEST_S * 2.0 ** (BUCKETS / _PER_OCTAVE))
+
+
+class RetryBudget:
+    """Limits in-flight retries and hedges to a fraction of in-flight requests, with a fixed minimum, like Envoy's retry_budget."""
+
+    def __init__(self, share: float, at_least: int) -> None:
+        self.share = share
+        self.at_least = at_least
+        self.active = 0
+        """In-flight requests, updated by the cluster."""
+        self.spent = 0
+        """In-flight retries and hedges."""
+
+    def try_start(self) -> bool:
+        """Reserve a slot and return whether one was available."""
+        if self.spent < self.at_least or self.spent < self.share * self.active:
+            self.spent += 1
+            return True
+        return False
+
+    def finish(self) -> None:
+        if self.spent > 0:
+            self.spent -= 1
+
+
+class RetryEvidence:
+    """Whether it helps to repeat requests that an endpoint has worked on. If they fail everywhere, a retry only takes another worker.
+
+    Once `FUTILE_MAX` retries in a row have failed, only one failure in `PROBE_EVERY` is retried, until one of those succeeds.
+    """
+
+    def __init__(self) -> None:
+        self._futile = 0
+        self._skipped = 0
+        self._failed_at = 0.0
+
+    def allows_retry(self, now: float) -> bool:
+        """Call once for each attempt that has failed."""
+        if now - self._failed_at > FUTILE_LASTS_S:
+            self._futile = 0
+        self._failed_at = now
+        if self._futile < FUTILE_MAX:
+            return True
+        self._skipped = (self._skipped + 1) % PROBE_EVERY
+        return self._skipped == 0
+
+    def record(self, *, helped: bool) -> None:
+        """Record the result of a retry that `allows_retry` let through."""
+        self._futile = 0 if helped else self._futile + 1
+
+
+def full_jitter_s(base_s: float, max_s: float, attempt: int, random_u32: int) -> float:
+    """A full jitter delay (AWS's Exponential Backoff And Jitter), between 0 and base × 2ⁿ⁻¹, at most `max_s`.
+
+    `attempt` is 1 for the first retry.
+    """
+    return exponential_delay_s(base_s, max_s, attempt - 1) * (random_u32 / 4_294_967_296.0)
 
 
 class Cluster(EndpointSet):

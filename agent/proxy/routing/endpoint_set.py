@@ -7,16 +7,16 @@ A 429, or a 503 with `Retry-After`, may concern only one user or route. After th
 """
 
 from collections import deque
+from math import sqrt
 from typing import Any, Final
 
 from agent.core.breaker import CLOSED, OPEN
 from agent.proxy.routing.balance import Chooser, Random, make_chooser
-from agent.proxy.routing.config import Service
+from agent.proxy.routing.config import Outlier, Service
 from agent.proxy.routing.endpoint import Endpoint, EndpointSignals, EndpointSpec
-from agent.proxy.routing.failed_operations import FailedOperations
-from agent.proxy.routing.outlier import OutlierDetector
 from agent.proxy.routing.region import Region
 from agent.proxy.routing.region_failover import RegionFailover
+from agent.proxy.routing.stall import OPERATIONS_MAX
 from agent.proxy.routing.zones import FARTHEST, foreign_region, kept_share, ring_shares, rings_of
 
 EVENTS_MAX: Final = 256
@@ -38,6 +38,124 @@ STRAIN_SLACK_S: Final = 0.05
 """An unconfigured ejection ends early once the other endpoints' latency has grown by this factor and slack. A failure counts as slow."""
 RAMP_MIN: Final = 0.1
 """Share of its weight that slow start begins with (Envoy's min_weight_percent)."""
+SHARED_S: Final = 60.0
+"""An operation that two endpoints have failed is no evidence against either for this long."""
+
+
+class OutlierDetector:
+    """Passive outlier detection, as in Envoy: ejects endpoints based on the outcomes of real requests.
+
+    Unless `outlier` is configured, only unusual failures eject an endpoint: a run that the better endpoints would have less than once in
+    10,000 times. Beside healthy replicas, that is five in a row over a second, or 16 at once. If a broken route fails a quarter of the
+    calls on all replicas, none is ejected for it. Three failures in a run are also unusual if their operation is known to succeed, and no
+    other endpoint has failed it for a minute. Another endpoint must be able to take the traffic. The ejected one returns after as little as
+    2 s if it was only refusing connections, or if the others fail too or their latency doubles. Ejects endpoints, up to a cap.
+    `Endpoint.finish` excludes rejections caused by the agent's own limits.
+    """
+
+    def __init__(self, config: Outlier) -> None:
+        self.config = config
+        self._next_at = 0.0
+
+    def ejectable(self, endpoints: list[Endpoint], now: float) -> int:
+        """Return how many more endpoints may be ejected. The cap is at least one."""
+        cap = max(1, int(len(endpoints) * self.config.ejected_share_max))
+        return cap - sum(1 for endpoint in endpoints if endpoint.ejected_until > now)
+
+    def consecutive(self, endpoint: Endpoint) -> str:
+        """Describe the consecutive-failure threshold that the endpoint has reached, or return an empty string."""
+        config = self.config
+        if config.consecutive_gateway and endpoint.consecutive_gateway >= config.consecutive_gateway:
+            return f"{endpoint.consecutive_gateway} consecutive gateway errors"
+        if config.consecutive_5xx and endpoint.consecutive_5xx >= config.consecutive_5xx:
+            return f"{endpoint.consecutive_5xx} consecutive 5xx"
+        return ""
+
+    def eject(self, endpoint: Endpoint, now: float) -> float:
+        """Eject an endpoint and return the duration in seconds."""
+        endpoint.ejections += 1
+        endpoint.ejected_total += 1
+        seconds = min(self.config.ejection_base * endpoint.ejections, self.config.ejection_max)
+        endpoint.ejected_until = now + seconds
+        endpoint.ejected_at = now
+        endpoint.forget_failures()
+        return seconds
+
+    def interval(self, endpoints: list[Endpoint], now: float) -> list[tuple[Endpoint, str]]:
+        """Once per interval, return the success rate and latency outliers, worst first, and reset the windows."""
+        if now < self._next_at:
+            return []
+        self._next_at = now + self.config.interval
+        found = self._success_rate(endpoints) + self._latency(endpoints)
+        for endpoint in endpoints:
+            if endpoint.ejections and endpoint.ejected_until <= now and not endpoint.window_failures:
+                endpoint.ejections -= 1
+            endpoint.window_requests = 0
+            endpoint.window_failures = 0
+            endpoint.window_latency_s = 0.0
+        return found
+
+    def _success_rate(self, endpoints: list[Endpoint]) -> list[tuple[Endpoint, str]]:
+        config = self.config
+        if config.success_rate_stdev <= 0.0:
+            return []
+        counted = [endpoint for endpoint in endpoints if endpoint.window_requests >= config.success_rate_requests_min]
+        if len(counted) < max(config.success_rate_hosts_min, 1):
+            return []
+        rates = [1.0 - endpoint.window_failures / endpoint.window_requests for endpoint in counted]
+        mean = sum(rates) / len(rates)
+        deviation = sqrt(sum((rate - mean) ** 2 for rate in rates) / len(rates))
+        threshold = mean - config.success_rate_stdev * deviation
+        worst = sorted(zip(rates, range(len(counted)), strict=True))
+        return [
+            (counted[index], f"success rate {rate:.1%} below {threshold:.1%}")
+            for rate, index in worst
+            if rate < threshold and deviation > 0.0
+        ]
+
+    def _latency(self, endpoints: list[Endpoint]) -> list[tuple[Endpoint, str]]:
+        config = self.config
+        if config.latency_factor <= 0.0:
+            return []
+        means = []
+        for index, endpoint in enumerate(endpoints):
+            good = endpoint.window_requests - endpoint.window_failures
+            if good >= config.success_rate_requests_min:
+                means.append((endpoint.window_latency_s / good, index))
+        if len(means) < max(config.success_rate_hosts_min, 2):
+            return []
+        means.sort()
+        median = means[len(means) // 2][0]
+        return [
+            (endpoints[index], f"mean latency {mean * 1000:.1f} ms over {config.latency_factor:g} x the median")
+            for mean, index in reversed(means)
+            if mean > config.latency_factor * median
+        ]
+
+
+class FailedOperations:
+    """Tells an endpoint's own failures from those of a route that fails everywhere, by which endpoints have failed each operation.
+
+    `now` is monotonic seconds. Operations are the hashes of `agent.proxy.routing.stall.operation_of`.
+    """
+
+    def __init__(self) -> None:
+        self._latest: dict[int, tuple[str, float]] = {}
+        """For each operation, the endpoint that failed it last, and when."""
+        self._shared_until: dict[int, float] = {}
+
+    def record(self, now: float, operation: int, address: str) -> None:
+        earlier = self._latest.pop(operation, None)
+        self._latest[operation] = (address, now)
+        if earlier is not None and earlier[0] != address and now < earlier[1] + SHARED_S:
+            self._shared_until[operation] = now + SHARED_S
+        if len(self._latest) > OPERATIONS_MAX:
+            oldest = next(iter(self._latest))
+            del self._latest[oldest]
+            self._shared_until.pop(oldest, None)
+
+    def is_shared(self, now: float, operation: int) -> bool:
+        return now < self._shared_until.get(operation, 0.0)
 
 
 class EndpointSet:

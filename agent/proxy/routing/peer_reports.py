@@ -122,7 +122,7 @@ class Advice:
 
 
 FRESH_S: Final = 10.0
-"""Older load reports are ignored. Members in use are probed before then (`agent.proxy.mesh.load_probes`)."""
+"""Older load reports are ignored. Members in use are probed before then (`agent.proxy.mesh.service`)."""
 CPU_BUSY: Final = 0.8
 """CPU utilization above which an endpoint's cost rises linearly, doubling at its CPU limit."""
 ADDED_MAX: Final = 3.0

@@ -14,11 +14,9 @@ from agent.cache.http.config import CachePolicy
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
 from agent.proxy.http.edits import HeaderEdits
-from agent.proxy.routing.config import HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
+from agent.proxy.routing.config import Fault, HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
 from agent.proxy.routing.effective import EffectiveSettings, Scope
-from agent.proxy.routing.fault import FaultRule
 from agent.proxy.routing.match import Matcher, host_of, plain_path
-from agent.proxy.routing.model_validation import model_conflicts
 from agent.proxy.routing.path_patterns import has_dot_segment, readings
 from agent.proxy.routing.ratelimit import Limiter, limiters_for
 from agent.proxy.routing.rewrite import Rewriter, redirect_location
@@ -27,6 +25,67 @@ from agent.proxy.routing.text_validation import text_conflicts
 
 Answer = tuple[int, list[tuple[bytes, bytes]], bytes]
 """Status, fields and body of a response that needs no upstream."""
+_U32 = 4_294_967_296.0
+
+
+def model_conflicts(name: str, services: Mapping[str, Service], path: str) -> list[tuple[str, str]]:
+    """Validate the `model_api` section of a service, and rate limits that count tokens."""
+    service = services[name]
+    config = service.model_api
+    found: list[tuple[str, str]] = []
+    for index, route in enumerate(service.routes):
+        destinations = [services[part.service] for part in route.split if part.service in services] or [service]
+        counted = any(limit.tokens for limit in (*service.rate_limits, *route.rate_limits))
+        if counted and any(one.model_api is None for one in destinations):
+            found.append((f"{path}.routes[{index}]", "a rate limit on tokens needs `model_api` on each service that serves the route"))
+    if config is None:
+        if service.endpoints or not service.routes:
+            if any(limit.tokens for limit in service.rate_limits):
+                found.append((f"{path}.rate_limits", "a rate limit on tokens needs `model_api`"))
+        return found
+    if service.shards is not None or service.protocol == "tcp":
+        found.append((f"{path}.model_api", "cannot be combined with `shards` or `protocol: tcp`"))
+    if config.metrics_interval < 0.1:
+        found.append((f"{path}.model_api.metrics_interval", f"found {config.metrics_interval:g} s, expected at least 100ms"))
+    references = [(f"models.{model}", target) for model, target in config.models.items()]
+    if config.fallback:
+        references.append(("fallback", config.fallback))
+    for field, target in references:
+        where = f"{path}.model_api.{field}"
+        if target not in services or (field == "fallback" and target == name):
+            others = ", ".join(sorted(other for other in services if other != name))
+            found.append((where, f"found {target!r}, expected another service" + (f": {others}" if others else "")))
+        elif services[target].shards is not None or services[target].protocol == "tcp":
+            found.append((where, f"found {target!r}, expected a service without `shards` or `protocol: tcp`"))
+        elif not takes_requests(services[target]) and not services[target].routes:
+            found.append((where, f"found {target!r}, which has no endpoints"))
+    return found
+
+
+class FaultRule:
+    """Fault injection: delays and aborts for a fraction of requests.
+
+    A compiled `Fault`. The caller supplies the random numbers, so a seed reproduces a run.
+    """
+
+    def __init__(self, config: Fault) -> None:
+        self._header = config.header.lower().encode("latin-1")
+        self._delay_s = config.delay
+        self._delay_below = int(config.delay_share * _U32)
+        self._status = config.abort_status
+        self._abort_below = int(config.abort_share * _U32)
+
+    def applies(self, head: RequestHead) -> bool:
+        """Return whether the rule applies to this request."""
+        return not self._header or head.get(self._header) is not None
+
+    def delay(self, random_u32: int) -> float:
+        """Return the delay to inject in seconds, or 0.0."""
+        return self._delay_s if random_u32 < self._delay_below else 0.0
+
+    def abort(self, random_u32: int) -> int:
+        """Return the status to abort with, or 0."""
+        return self._status if random_u32 < self._abort_below else 0
 
 
 class Splitter:

@@ -1,5 +1,9 @@
 """The access log: one JSON line for each sampled request."""
 
+import json
+import os
+import sys
+import threading
 from time import time
 from typing import Any, Final
 
@@ -13,7 +17,6 @@ from agent.proxy.http import grpc
 from agent.proxy.sink import Failure, ResponseSink
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.access_rows import RefusalRow, RequestRow
-from agent.proxy.telemetry.log_writer import LogWriter
 from agent.runtime.redaction import redact, redact_query
 
 # Compiled code accesses a constant directly, but must look up an imported name.
@@ -21,6 +24,136 @@ _WALL_CLOCK: Final = time
 _ENCODE: Final = msgspec.json.Encoder().encode
 _UNSET: Final[Any] = msgspec.UNSET
 _ROW: Final[Any] = RequestRow
+GATHER_S: Final = 0.05
+"""How long a line waits for others. Waking the thread costs as much as formatting dozens of lines."""
+BATCH_LINES: Final = 1024
+"""Maximum lines per write. If the write fails, all of them count as lost."""
+_REOPEN: Final = b""
+"""Takes its place among the lines."""
+
+
+class LogWriter:
+    """Writes lines in batches from a thread, so that a slow disk never blocks requests.
+
+    The event loop only appends to `_lines`, and the thread only removes from its front, so they need no lock.
+    """
+
+    def __init__(self, path: str, queue_max: int) -> None:
+        self.written = 0
+        self.dropped = 0
+        self.errors = 0
+        self.last_error = ""
+        """The last write error. The code that reports it clears it."""
+        self._path = path
+        self._queue_max = queue_max
+        self._batch_lines = max(min(BATCH_LINES, queue_max // 4), 1)
+        self._lines: list[bytes] = []
+        self._file: Any = None
+        self._is_idle = True
+        self._is_closing = False
+        self._has_lines = threading.Event()
+        self._is_due = threading.Event()
+        self._worker = threading.Thread(target=self._run, name="access-log", daemon=True)
+        self._worker.start()
+
+    def add(self, line: bytes) -> None:
+        """Queue a JSON line without its line break, or count it as dropped."""
+        if len(self._lines) >= self._queue_max:
+            self.dropped += 1
+            if self.dropped & (self.dropped - 1) == 0:  # report at powers of two
+                self.last_error = "lines come faster than they are written"
+            return
+        self._lines.append(line)
+        if self._is_idle:
+            self._is_idle = False
+            self._has_lines.set()
+        if len(self._lines) == self._batch_lines:
+            self._is_due.set()
+
+    def reopen(self) -> None:
+        """Reopen the file by name after log rotation."""
+        if len(self._lines) <= self._queue_max:
+            self._lines.append(_REOPEN)
+        self._wake()
+
+    def close(self) -> None:
+        """Write the queued lines, then stop."""
+        self._is_closing = True
+        self._wake()
+        self._worker.join(3.0)
+
+    def _wake(self) -> None:
+        self._is_due.set()
+        self._has_lines.set()
+
+    def _run(self) -> None:
+        is_last = False
+        while not is_last:
+            self._has_lines.wait()
+            if len(self._lines) < self._batch_lines and not self._is_closing:
+                self._is_due.wait(GATHER_S)
+            self._has_lines.clear()
+            self._is_due.clear()
+            self._is_idle = True
+            is_last = self._is_closing
+            self._write_batch()
+            while self._lines and (is_last or len(self._lines) >= self._batch_lines):
+                self._write_batch()
+            if self._lines:
+                self._has_lines.set()
+        self._close_file()
+
+    def _write_batch(self) -> None:
+        batch = self._lines[:BATCH_LINES]
+        reopens = _REOPEN in batch
+        if reopens:
+            del batch[batch.index(_REOPEN) :]
+        if batch:
+            self._write(batch)
+        del self._lines[: len(batch) + int(reopens)]
+        if reopens:
+            self._close_file()
+
+    def _write(self, batch: list[bytes]) -> None:
+        data = b"\n".join(batch)
+        if not data.isascii():
+            data = b"\n".join([_escaped(line) for line in batch])
+        try:
+            if self._file is None:
+                self._file = sys.stdout.buffer if self._path == "-" else _open_log(self._path)
+            self._file.write(data + b"\n")
+            self._file.flush()
+            self.written += len(batch)
+        except (OSError, ValueError) as error:
+            self.errors += len(batch)
+            self.last_error = str(error)
+            self._close_file()
+
+    def _close_file(self) -> None:
+        file, self._file = self._file, None
+        if file is not None and self._path != "-":
+            try:
+                file.close()
+            except OSError as error:
+                self.last_error = str(error)
+
+
+def _escaped(line: bytes) -> bytes:
+    """Some readers take U+0085 for a line break, and terminals act on its neighbours."""
+    return line if line.isascii() else json.dumps(json.loads(line), separators=(",", ":")).encode("ascii")
+
+
+def _open_log(path: str) -> Any:
+    """Open the log for appending, terminating any line that a full disk truncated."""
+    torn = False
+    if os.path.isfile(path) and os.path.getsize(path):
+        with open(path, "rb") as old:
+            old.seek(-1, os.SEEK_END)
+            torn = old.read() != b"\n"
+    file = open(path, "ab")  # noqa: SIM115 - outlives this
+    if torn:
+        file.write(b"\n")
+    return file
 
 
 class AccessLogger(LogWriter):

@@ -69,7 +69,7 @@ def test_the_copy_passes_erasures_on_and_can_be_changed(world):
 
 def test_erasures_just_before_and_during_the_copy_are_acknowledged(world, monkeypatch):
     eu = world.nodes["eu/1"]
-    monkeypatch.setattr("agent.documents.replication.trimming.LogTrimmer.remove_expired", lambda trimmer: None)
+    monkeypatch.setattr("agent.documents.replication.partitioned.LogTrimmer.remove_expired", lambda trimmer: None)
     monkeypatch.setattr(archive, "_has_unseen_copy", Mock(wraps=archive._has_unseen_copy))
     new = start(world, "ap/1")
     erase(eu, "zoe")

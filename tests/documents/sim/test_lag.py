@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from agent.documents.engine.pacing import RETRY_S, TICK_S, Pacer
+from agent.documents.engine.worker import RETRY_S, TICK_S, Pacer
 from tests.harness.simulated_loop import SimulatedLoop
 
 LINK_S = 0.02

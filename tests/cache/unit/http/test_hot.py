@@ -8,7 +8,7 @@ from agent.cache.http.store import CacheStore
 from agent.cluster.gossip.bloom import may_hold
 from agent.cluster.gossip.facts import encode
 from agent.cluster.gossip.messages import PACKET_BYTES
-from agent.proxy.mesh.hot_keys import ADDED_PER_S, KEYS, SCAN_INTERVAL_S, HotDigest
+from agent.proxy.mesh.service import ADDED_PER_S, KEYS, SCAN_INTERVAL_S, HotDigest
 
 POLICIES = ("adaptive", "lru", "s3fifo", "sieve", "wtinylfu")
 NOW = 2_000_000_000.0
@@ -57,7 +57,7 @@ def test_scan_is_bounded_and_includes_active_keys(policy: str) -> None:
 
 
 def test_digest_is_incremental_and_fits_a_packet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.proxy.mesh.hot_keys.time", lambda: NOW)
+    monkeypatch.setattr("agent.proxy.mesh.service.time", lambda: NOW)
     store = CacheStore(50_000_000)
     digest = HotDigest()
     digest.tick(store)

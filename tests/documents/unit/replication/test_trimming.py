@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.documents.replication import trimming
-from agent.documents.replication.trimming import LogTrimmer
+from agent.documents.replication import partitioned
+from agent.documents.replication.partitioned import LogTrimmer
 from tests.documents.unit.replication.stores import partition, write
 
 pytestmark = pytest.mark.usefixtures("one_partition")
@@ -45,7 +45,7 @@ def test_change_is_kept_for_the_whole_history(world, eu):
 
 
 def test_step_removes_more_than_the_log_has_gained(world, eu, monkeypatch):
-    monkeypatch.setattr(trimming, "ROWS_MIN", 1)
+    monkeypatch.setattr(partitioned, "ROWS_MIN", 1)
     write_many(eu, 12)
     trimmer = LogTrimmer(partition(eu))
     world.now += 101.0
@@ -57,7 +57,7 @@ def test_step_removes_more_than_the_log_has_gained(world, eu, monkeypatch):
 
 
 def test_step_is_bounded_however_much_the_log_has_gained(world, eu, monkeypatch):
-    monkeypatch.setattr(trimming, "ROWS_MAX", 2)
+    monkeypatch.setattr(partitioned, "ROWS_MAX", 2)
     trimmer = LogTrimmer(partition(eu))
     write_many(eu, 4)
     world.now += 101.0
@@ -103,7 +103,7 @@ def test_changes_gather_between_steps(world, eu):
 
 
 def test_a_backlog_or_a_busy_log_is_trimmed_without_a_pause(world, eu, monkeypatch):
-    monkeypatch.setattr(trimming, "ROWS_MIN", 3)
+    monkeypatch.setattr(partitioned, "ROWS_MIN", 3)
     trimmer = expire_steadily(world, eu, 20)
     step(trimmer)
     assert not trimmer.is_due(world.now)

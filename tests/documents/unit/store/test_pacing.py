@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from agent.documents.engine.pacing import TICK_S, Pacer
+from agent.documents.engine.worker import TICK_S, Pacer
 
 COMMIT_S, SECONDS = 0.001, 10
 

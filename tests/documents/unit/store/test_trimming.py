@@ -2,8 +2,7 @@
 
 from unittest.mock import Mock
 
-from agent.documents.replication.partitioned import TRIMS_PER_TICK, PartitionedReplicator
-from agent.documents.replication.trimming import ROWS_MIN, LogTrimmer
+from agent.documents.replication.partitioned import ROWS_MIN, TRIMS_PER_TICK, LogTrimmer, PartitionedReplicator
 
 
 def busy_log(clock):

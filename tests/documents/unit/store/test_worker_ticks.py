@@ -7,8 +7,7 @@ from unittest.mock import Mock, patch
 
 from agent.documents.engine import worker as worker_module
 from agent.documents.engine.jobs import Outcome, Phase, State
-from agent.documents.engine.pacing import Pacer
-from agent.documents.engine.worker import StorageWorker
+from agent.documents.engine.worker import Pacer, StorageWorker
 from tests.harness.wait import wait_until
 
 ENDLESS_TICK_S = 60.0

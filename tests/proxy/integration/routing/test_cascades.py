@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from agent.proxy.routing.stuck import EVIDENCE
+from agent.proxy.routing.concurrency import EVIDENCE
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.sidecars import sidecars
 from tests.harness.proxy.upstream import Upstream, response

@@ -3,10 +3,9 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.cluster import Cluster, LatencyWindow
 from agent.proxy.routing.config import Hedge, Service
 from agent.proxy.routing.endpoint import OK
-from agent.proxy.routing.latency import LatencyWindow
 
 SECONDS = st.floats(0.0001, 30.0)
 

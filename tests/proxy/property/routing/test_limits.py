@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.proxy.routing.budget import RetryBudget, full_jitter_s
+from agent.proxy.routing.cluster import RetryBudget, full_jitter_s
 from agent.proxy.routing.config import RateLimit
 from agent.proxy.routing.ratelimit import Limiter
 from tests.proxy.unit.routing.support import head_of

@@ -5,13 +5,12 @@ from dataclasses import replace
 import pytest
 
 from agent.proxy.inference.core.placement import Server
-from agent.proxy.routing.budget import RetryEvidence
-from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.cluster import Cluster, RetryEvidence
+from agent.proxy.routing.concurrency import StuckEvidence
 from agent.proxy.routing.endpoint import Endpoint, EndpointSignals
 from agent.proxy.routing.endpoint_set import EndpointSet
 from agent.proxy.routing.overload import QueueEvidence
 from agent.proxy.routing.stall import StallDetector
-from agent.proxy.routing.stuck import StuckEvidence
 from tests.proxy.sim.routing.baseline import SEEDS, named_scenarios, successes_of_release
 from tests.proxy.sim.routing.compare import compare, losses
 from tests.proxy.sim.routing.named import (

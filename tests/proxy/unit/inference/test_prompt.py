@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from agent.proxy.inference.core.prefix_index import PREFIXES_MAX, PrefixIndex
+from agent.proxy.inference.core.placement import PREFIXES_MAX, PrefixIndex
 from agent.proxy.inference.core.prompt import read_prompt
 from tests.harness.proxy.model_server import chat_body
 

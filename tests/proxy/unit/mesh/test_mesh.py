@@ -12,8 +12,7 @@ from agent.cache.http.outbox import QUEUE_MAX
 from agent.cache.http.store import CacheStore
 from agent.cluster.gossip.facts import EndpointFact, EndpointReports, EndpointState, Load
 from agent.cluster.gossip.interfaces import LocalFacts, ReportedLoad
-from agent.proxy.mesh.load_probes import PROBES_PER_S, LoadProbes
-from agent.proxy.mesh.service import Mesh
+from agent.proxy.mesh.service import PROBES_PER_S, LoadProbes, Mesh
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service
 from agent.proxy.routing.table import RouteTable

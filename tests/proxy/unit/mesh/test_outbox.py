@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.cache.http.outbox import BURST, QUEUE_MAX, RATE, WIDE_EVERY_S, Outbox
-from agent.proxy.mesh.url_outbox import UrlInvalidation, url_outbox
+from agent.proxy.mesh.service import UrlInvalidation, url_outbox
 
 
 def add(outbox: Outbox, service: str, host: bytes, target: bytes) -> None:

@@ -5,10 +5,9 @@ from itertools import product
 import pytest
 
 from agent.proxy.routing.admission import ADMITTED, APPLICATION_STALLED, CONFIGURED_LIMIT, QUEUE_TOO_LONG, VERDICTS, refusal_of
-from agent.proxy.routing.concurrency import ConcurrencyLimit
+from agent.proxy.routing.concurrency import EVIDENCE, ConcurrencyLimit
 from agent.proxy.routing.config import Concurrency
 from agent.proxy.routing.stall import SLOW_RESULTS_MIN, Baseline, StallDetector, operation_of
-from agent.proxy.routing.stuck import EVIDENCE
 
 ORDER = b"/orders/4711?fields=b"
 
