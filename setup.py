@@ -35,7 +35,7 @@ REQUESTS = (
     "agent/proxy/mux/*.py",
     "agent/proxy/inference/*.py",
     *(f"agent/proxy/inference/core/{name}.py" for name in ("call_phases", "json_outline", "response_meter", "stats", "token_use", "usage")),
-    *(f"agent/proxy/inference/core/{name}.py" for name in ("placement", "prefix_hasher", "prefix_index")),
+    *(f"agent/proxy/inference/core/{name}.py" for name in ("placement", "prefix_hasher")),
     "agent/proxy/batched_socket.py",
     "agent/runtime/redaction.py",
     "agent/runtime/timer_wheel.py",
@@ -56,7 +56,6 @@ REQUESTS = (
             "telemetry/access_log",
             "telemetry/counters",
             "telemetry/inbound",
-            "telemetry/log_writer",
             "telemetry/outcomes",
             "downstream/connection_limiter",
             "datapath",
@@ -96,7 +95,6 @@ REQUESTS = (
             "shards/reconnect",
             "shards/relay",
             "shards/shard_set",
-            "shards/suspension",
             "shards/ticket",
             "sink",
             "telemetry/spans",
@@ -113,18 +111,18 @@ CONSENSUS = (
     "agent/core/histogram.py",
     "agent/consensus/raft/*.py",
     "agent/consensus/raft/fast/*.py",
-    *(f"agent/consensus/machine/{name}.py" for name in ("history", "kv", "kv_part", "machine", "idempotency", "sorted_keys", "sessions")),
-    *(f"agent/consensus/modes/core/{name}.py" for name in ("epochs", "passthrough")),
+    *(f"agent/consensus/machine/{name}.py" for name in ("history", "kv", "machine", "idempotency", "sorted_keys", "sessions")),
+    "agent/consensus/modes/core/epochs.py",
     *(
         f"agent/consensus/{name}.py"
-        for name in ("applier", "interfaces", "stats", "forwarder", "host", "machine_time", "messaging", "read_queue", "reader")
+        for name in ("applier", "interfaces", "stats", "forwarder", "host", "machine_time", "messaging", "reader")
     ),
     *(f"agent/runtime/peers/{name}.py" for name in ("handshake", "link", "transport")),
 )
 DATABASE = (
     *(f"agent/database/sql/{name}.py" for name in ("hashing", "literals", "plan")),
     *(f"agent/database/postgres/{name}.py" for name in ("connection", "wire")),
-    *(f"agent/database/{name}.py" for name in ("client", "pool", "routing", "stats")),
+    *(f"agent/database/{name}.py" for name in ("client", "pool", "routing")),
 )
 DOCUMENTS = (
     "agent/core/clocks/vector.py",

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import socket
 import threading
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -11,7 +12,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from agent.app.addresses import own_places
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.memory_defaults import plugin_cache_bytes, process_limit
@@ -25,7 +25,6 @@ from agent.app.sidecar_auth import (
     protect_declared_services,
     services_of_application,
 )
-from agent.app.tick_rate import TickRate
 from agent.core.host_port import host_and_port
 from agent.core.security import on_loopback
 from agent.framework.config import Settings
@@ -52,9 +51,46 @@ from agent.proxy.upstream.pool import Pool
 from agent.proxy.upstream.sources import Sources
 from agent.runtime.log import Logger
 from agent.runtime.resolver import is_name
-from agent.runtime.ticks import until_tick
+from agent.runtime.ticks import IDLE_TICK_S, until_tick
 
 CLUSTERS_AT_ONCE: Final = 200
+TICK_S: Final = 0.1
+IDLE_AFTER_S: Final = 5.0
+BUSY_SHARE: Final = 0.1
+"""An event loop that uses more of a core than this is serving something, even if the proxy is not."""
+
+
+class TickRate:
+    """Slows the agent's housekeeping tick while the agent is idle, because waking up is then most of its CPU time."""
+
+    def __init__(self) -> None:
+        self._polled_at = 0.0
+        self._cpu_s = 0.0
+        self._busy_at = 0.0
+
+    def next_interval_s(self, now: float, cpu_s: float, *, is_needed: bool) -> float:
+        """Call before each tick. `cpu_s` is the event loop's total CPU time. `is_needed` means that some work relies on prompt ticks."""
+        is_first = not self._polled_at
+        is_working = cpu_s - self._cpu_s > BUSY_SHARE * max(now - self._polled_at, TICK_S)
+        self._polled_at = now
+        self._cpu_s = cpu_s
+        if is_first or is_needed or is_working:
+            self._busy_at = now
+        return IDLE_TICK_S if now - self._busy_at > IDLE_AFTER_S else TICK_S
+
+
+def own_places(host: str, port: int) -> set[tuple[str, int]]:
+    """Return every (address, port) at which this machine can reach a listener on `host`."""
+    addresses = {(host, port)}
+    if host in ("0.0.0.0", "::"):
+        import psutil  # about 1 MiB, which loopback listeners do not need
+
+        families = (socket.AF_INET,) if host == "0.0.0.0" else (socket.AF_INET, socket.AF_INET6)
+        for rows in psutil.net_if_addrs().values():
+            addresses.update((row.address.partition("%")[0], port) for row in rows if row.family in families)
+    if host in ("127.0.0.1", "::1", "0.0.0.0", "::"):
+        addresses.add(("localhost", port))
+    return addresses
 
 
 class Agent(AgentContext):

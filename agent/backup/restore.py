@@ -9,16 +9,23 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import Final
 
-from agent.backup import fencing, migrations
+from msgspec.structs import replace
+
+from agent.backup import migrations
 from agent.backup.archive import BackupError
 from agent.backup.contents import Contents
 from agent.consensus import member_state
+from agent.consensus.bootstrap import NUMBERS_PER_S, floor_now
 from agent.consensus.hierarchy.bootstrap import id_of
 from agent.consensus.hierarchy.core.commands import Regroup
 from agent.consensus.hierarchy.core.part import GlobalPart
+from agent.consensus.machine.commands import Delete, Put
+from agent.consensus.machine.machine import Machine
 from agent.consensus.recovery import sole_member, write_group
 from agent.consensus.replica.log import Members, Peer
+from agent.consensus.state import retired_regions
 from agent.consensus.wal.folder import WalInUse, lock, make_folder
 from agent.documents.storage import sqlite
 from agent.documents.storage.database import Database
@@ -26,9 +33,53 @@ from agent.fleet.coordinator.config import CoordinatorStore
 from agent.fleet.coordinator.shards.assigner import MAPS
 from agent.fleet.coordinator.store.factory import is_external, make_store
 from agent.fleet.coordinator.store.interfaces import COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, StoreError
+from agent.fleet.placement import document
 from agent.framework.config import Settings
+from agent.roleplay.scenes.documents import HOME_KEY
+from agent.roleplay.scenes.subjects import CHECKPOINT, mark_restored
 from agent.runtime import scratch
 from agent.runtime.atomic_file import sync_directory
+
+SHARD_MAPS: Final = f"data/{MAPS}".encode()
+"""Follows the coordinator's configurable key prefix."""
+DOCUMENT_VERSIONS: Final = b"pilotfish/documents/"
+KEPT: Final = (HOME_KEY, CHECKPOINT, retired_regions.PREFIX)
+"""These share the prefix of the documents' versions, but stay valid."""
+
+
+def floor_after(created: float, highest: int) -> int:
+    """An upper bound for a counter that was at `highest` when the backup was created. Raises BackupError."""
+    age_s = time.time() - created
+    if age_s < 0:
+        raise BackupError(f"the backup is dated {-age_s:.0f} s in the future, so fencing tokens could repeat: correct the clock")
+    return max(floor_now(), highest + int(age_s * NUMBERS_PER_S)) + 1
+
+
+def advance_shard_map(value: bytes, created: float) -> bytes:
+    shard_map = document.decode(value)
+    floor = floor_after(created, shard_map.version)
+    return document.encode(replace(shard_map, version=floor, rows=tuple(replace(row, generation=floor) for row in shard_map.rows)))
+
+
+def advance_state(machine: Machine, created: float) -> None:
+    """Prepare a restored state machine to start a new group. Raises BackupError.
+
+    It moves past every revision, fencing token and shard generation issued after the backup.
+    """
+    machine.kv.rise(floor_after(created, max(machine.revision, machine.shared.fence, machine.leases.last)))
+    # These may have passed to other clients since the backup, and a session would execute retried commands twice.
+    for lease in sorted({*machine.locks.by_lease, *machine.elections.by_lease, *machine.barriers.by_lease, *machine.sessions.table}):
+        machine.leases.end(lease, expired=False)
+    for key, record in list(machine.kv.records.items()):
+        if key.startswith(KEPT):
+            continue
+        if key.startswith(DOCUMENT_VERSIONS):  # strong reads would wait forever for writes that no restored replica has
+            machine.kv.on_delete(Delete(key))
+        elif SHARD_MAPS in key:
+            with suppress(document.MapError):  # an application's key with a similar name
+                if error := machine.kv.on_put(Put(key, advance_shard_map(record.value, created))).error:
+                    raise BackupError(f"cannot update the shard map {key!r}: {error}")
+    mark_restored(machine, created)
 
 
 def restore(
@@ -66,7 +117,7 @@ def restore(
             if settings.coordinator is None or not is_external(settings.coordinator.store):
                 raise BackupError("the backup has an external store: set coordinator.store.endpoints, or leave it out with --only")
             values = {
-                entry.key: fencing.advance_shard_map(entry.value, contents.manifest.created) if entry.key.startswith(MAPS) else entry.value
+                entry.key: advance_shard_map(entry.value, contents.manifest.created) if entry.key.startswith(MAPS) else entry.value
                 for entry in contents.coordinator
             }
             asyncio.run(_write_coordinator(values, settings.coordinator.store))
@@ -121,13 +172,13 @@ def _write_state(contents: Contents, settings: Settings, folder: Path, *, restor
     machine, manifest = contents.state, contents.manifest
     assert machine is not None and settings.cluster is not None and settings.consensus is not None
     member = sole_member(settings.cluster.name, manifest.group, settings.agent.id or socket.gethostname())
-    fencing.advance(machine, manifest.created)
+    advance_state(machine, manifest.created)
     term = 1
     if isinstance(part := machine.parts.get("global"), GlobalPart):
         term += part.life  # the global log ignores writes from earlier regional terms
         if restore_global:
             del part.entries[part.applied - part.meta.index :]
-            fencing.advance(part.machine, manifest.created)
+            advance_state(part.machine, manifest.created)
             home = part.home = member.group_id
             members = Members(voters=(home,), peers=(Peer(home, settings.agent.region, "", settings.agent.region),))
             part.on_regroup(Regroup(home, members, id_of(settings.cluster.name, settings.consensus.group, members), home))

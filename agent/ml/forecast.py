@@ -3,11 +3,20 @@
 from msgspec import Struct
 
 from agent.core.models.lifecycle import Lifecycle
+from agent.core.models.spec import Model, TrainingJob
 from agent.fleet.coordinator.scaling.core.forecast import Seasonal
 from agent.fleet.coordinator.scaling.core.learned_forecast import LearnedForecast, forecast_model
-from agent.ml.offline import advance
+from agent.ml.trainer import train
 
 REVIEW_MINUTES = 10
+
+
+def advance(lifecycle: Lifecycle, now: float) -> None:
+    """Review the versions and train a new one if it is due, as the coordinator does. `now` is on the samples' clock."""
+    lifecycle.review()
+    if lifecycle.wants_training():
+        forest = train(TrainingJob(lifecycle.spec, list(lifecycle.samples)))
+        lifecycle.propose(Model(lifecycle.version + 1, now, len(lifecycle.samples), lifecycle.spec.features, forest))
 
 
 class OfflineForecast(LearnedForecast):

@@ -12,7 +12,7 @@ import msgspec
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.models.spec import Sample
 from agent.features.routing.model import BALANCING_MODEL, sample, score
-from agent.ml.offline import advance
+from agent.ml.forecast import advance
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service
 from agent.proxy.routing.endpoint import OK, EndpointSpec

@@ -15,7 +15,7 @@ from typing import Any
 import uvloop
 
 from agent import __version__
-from agent.fleet.control import timeouts
+from agent.fleet.control import client
 from agent.fleet.control.client import ControlClient, Identity
 from agent.fleet.control.core.sections import CacheReport, Configuration, ServiceReport, State, Vitals
 from agent.runtime.log import Logger
@@ -103,7 +103,7 @@ class SimulatedAgents:
 async def run(count: int, place: tuple[str, int], port: int, slow: float, keys: tuple[bytes, ...]) -> None:
     """Run forever. `slow` multiplies all intervals and timeouts."""
     for name in ("ANSWER_S", "ANSWER_MAX_S", "PAUSE_FIRST_S", "PAUSE_MAX_S"):
-        setattr(timeouts, name, getattr(timeouts, name) * slow)
+        setattr(client, name, getattr(client, name) * slow)
     agents = SimulatedAgents(count, place, keys, slow)
     gc.freeze()
 

@@ -95,7 +95,7 @@ AREAS = {
         ["roleplay/unit/rooms", "roleplay/integration/rooms/test_storage_faults.py", "roleplay/integration/rooms"],
     ),
     "access": Area(
-        ["core/access.py", "access/*_guard.py", "access/*_rules.py", "access/policy.py"],
+        ["core/access.py", "access/*_guard.py", "access/policy.py"],
         ["across/unit/access", "across/integration/access"],
     ),
     "cells": Area(

@@ -1,17 +1,19 @@
 """Loads the workload's certificate, keeps it current, and guards the ingress listener."""
 
+import asyncio
 import os
 import socket
 import ssl
+from collections.abc import Callable
+from functools import partial
 from time import time
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
 from agent.core.identity.config import IdentityConfig
 from agent.core.pod_environment import UID_VARIABLE
 from agent.features.identity import metrics
-from agent.features.identity.expose import ExposedPorts
 from agent.features.identity.spec import ISSUER_TRUST, POD_CALLERS
 from agent.features.identity.status import IdentityStatus
 from agent.features.tcp.spec import CONNECTIONS
@@ -19,15 +21,49 @@ from agent.fleet.identity.callers import combined_authorization, injected_caller
 from agent.fleet.identity.live_callers import LiveCallers
 from agent.fleet.identity.renewal import Renewal
 from agent.framework.config import Settings
+from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.addresses import parse_address
 from agent.proxy.authorization import Authorizer
-from agent.proxy.listener_context import INGRESS
+from agent.proxy.listener_context import INGRESS, ListenerContext
+from agent.proxy.routing.table import RouteTable
 from agent.proxy.tcp.acceptor import Acceptor
+from agent.proxy.telemetry.counters import ListenerCounters
 from agent.proxy.tls_contexts import WorkloadTls, offers_post_quantum
 from agent.proxy.upstream import liveness
 from agent.runtime.sockets import is_own_address
 from agent.runtime.tls.mutual import TlsFiles
+
+
+class ExposedPorts:
+    """The listeners of `identity.expose`."""
+
+    def __init__(self, agent: AgentContext, authorizer: Authorizer) -> None:
+        self._agent = agent
+        self._context = ListenerContext(agent.path, INGRESS, RouteTable({}), ListenerCounters("expose"))
+        self._context.authorizer = authorizer
+        self._servers: dict[str, asyncio.Server] = {}
+        self._changing = asyncio.Lock()
+
+    async def listen(self, addresses: tuple[str, ...]) -> None:
+        """Open and close listeners to match. Established connections continue. Raises OSError."""
+        agent = self._agent
+        async with self._changing:
+            for address in self._servers.keys() - set(addresses):
+                self._servers.pop(address).close()
+            if addresses and self._context.counters not in agent.path.listeners:
+                agent.path.listeners.append(self._context.counters)
+            for address in set(addresses) - self._servers.keys():
+                place = parse_address(address)
+                assert place is not None, "validated"
+                factory = partial(Acceptor, agent.require(CONNECTIONS), self._context, ("127.0.0.1", place[1]))
+                try:
+                    self._servers[address] = await agent.loop.create_server(
+                        cast("Callable[[], asyncio.Protocol]", factory), *place, backlog=1024
+                    )
+                except OSError as error:
+                    raise OSError(f"identity.expose: {error}") from None
 
 
 class IdentityFeature(Feature):

@@ -1,15 +1,18 @@
 """Serves rooms on the application API and, if configured, rooms and users' own data on the browser listener."""
 
 import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from typing import Final
 
 from agent.documents.subjects.erased_users import ErasedUsers
+from agent.documents.yjs.versions import RoomVersion
 from agent.features.access.spec import MEMBER_GUARD, USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL
 from agent.features.documents.spec import DOCUMENT_FORWARDER, DOCUMENTS, YJS_DOCUMENTS
 from agent.features.rooms import metrics
-from agent.features.rooms.store import DocumentRoomRecords, DocumentRoomStore
 from agent.fleet.control.core.components import RoomsReport
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
@@ -21,8 +24,103 @@ from agent.roleplay.rooms import management
 from agent.roleplay.rooms.browser import BrowserListener
 from agent.roleplay.rooms.config import RoomsConfig
 from agent.roleplay.rooms.hub import RoomHub
+from agent.roleplay.rooms.interfaces import CloseCode, RoomError, Subscriber
+from agent.roleplay.rooms.storage.documents import Following, YjsDocuments
+from agent.roleplay.rooms.storage.entries import COLLECTION
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.server import ListenError
 from agent.runtime.api.typed import TypedRoutes
+
+_RELAYED: Final = b"\0"
+"""Starts the broadcast of an update. Any other broadcast is presence."""
+_CLOSE_CODES: Final = {400: CloseCode.MALFORMED, 403: CloseCode.FORBIDDEN, 413: CloseCode.TOO_LARGE}
+
+
+class DocumentRoomStore:
+    """Keeps each room as a document in the `rooms` collection."""
+
+    def __init__(self, documents: YjsDocuments) -> None:
+        self._documents = documents
+        self._rooms: dict[str, Following] = {}
+
+    def subscribe(self, name: str, subscriber: Subscriber) -> Callable[[], None]:
+        try:
+            following = self._rooms[name] = self._documents.follow(COLLECTION, name, subscriber)
+        except ApiError as error:
+            raise _room_error(error) from error
+
+        def on_broadcast(payload: bytes) -> None:
+            if not payload.startswith(_RELAYED):
+                subscriber.on_presence(payload)
+            elif (lifetime := following.lifetime) and payload.startswith(_RELAYED + lifetime):
+                subscriber.on_relayed(payload.removeprefix(_RELAYED + lifetime))
+
+        cancel_broadcasts = self._documents.broadcasts.subscribe(COLLECTION, name, on_broadcast)
+
+        def cancel() -> None:
+            following.close()
+            cancel_broadcasts()
+            if self._rooms.get(name) is following:
+                del self._rooms[name]
+
+        return cancel
+
+    async def load(self, name: str) -> list[bytes]:
+        try:
+            return await self._rooms[name].load()
+        except ApiError as error:
+            raise _room_error(error) from error
+
+    async def append(self, name: str, update: bytes) -> None:
+        try:
+            await self._rooms[name].append(update)
+        except ApiError as error:
+            raise _room_error(error) from error
+
+    def stored_bytes(self, name: str) -> int:
+        return self._rooms[name].stored_bytes
+
+    async def replace(self, name: str, snapshot: bytes) -> None:
+        try:
+            await self._rooms[name].replace(snapshot)
+        except ApiError as error:
+            if error.code != "conflict":
+                raise _room_error(error) from error
+
+    def relay(self, name: str, update: bytes) -> bool:
+        if lifetime := self._rooms[name].lifetime:
+            self._documents.broadcasts.send(COLLECTION, name, _RELAYED + lifetime + update)
+        return bool(lifetime)
+
+    def publish_presence(self, name: str, payload: bytes) -> None:
+        with suppress(ApiError):  # clients renew their presence
+            self._documents.broadcasts.send(COLLECTION, name, payload)
+
+
+class DocumentRoomRecords:
+    def __init__(self, documents: YjsDocuments) -> None:
+        self._documents = documents
+        self._versions = documents.versions
+        self._key = partial(documents.key, COLLECTION)
+
+    async def remove_user(self, name: str, user: str, time: float) -> None:
+        await self._documents.remove_user(COLLECTION, name, user, time)
+
+    async def versions(self, name: str, deadline: float) -> list[RoomVersion]:
+        return await self._versions.list_all(self._key(name), deadline)
+
+    async def save_version(self, name: str, version: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
+        return await self._versions.save(self._key(name), version, snapshot, request, deadline)
+
+    async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
+        return await self._versions.load(self._key(name), version, deadline)
+
+    async def delete_version(self, name: str, version: str, deadline: float) -> bool:
+        return await self._versions.delete(self._key(name), version, deadline)
+
+
+def _room_error(error: ApiError) -> RoomError:
+    return RoomError(CloseCode.DELETED if error.code == "deleted" else _CLOSE_CODES.get(error.status, CloseCode.UNAVAILABLE), error.detail)
 
 
 class RoomsFeature(Feature):

@@ -10,14 +10,17 @@ from typing import Any, Final
 
 import msgspec
 import yaml
+from msgspec.structs import replace
 
 from agent import __version__
 from agent.core import pod_environment
 from agent.core.host_port import port_of
-from agent.fleet.injector import constants, containers, mtls, record
+from agent.core.identity.config import PodCallers
+from agent.core.pod_environment import CALLERS_VARIABLE
+from agent.fleet.injector import constants, containers, record
 from agent.fleet.injector.annotations import BadPod, Unprotected, is_wanted
 from agent.fleet.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
-from agent.fleet.injector.config import InjectorConfig, SidecarConfig
+from agent.fleet.injector.config import METRICS_TARGET, InjectorConfig, SidecarConfig
 from agent.fleet.injector.pod_schema import shape_problem
 from agent.fleet.injector.pod_warnings import (
     dns_warnings,
@@ -37,8 +40,9 @@ from agent.fleet.injector.policy import (
 )
 from agent.fleet.injector.resources import Limit, application_capacity, fit, redirect_cpu
 from agent.fleet.injector.workload import workload_name
-from agent.fleet.kubernetes.declared_probes import ProbeConfig
+from agent.fleet.kubernetes.declared_probes import METRICS_PATH, ProbeConfig
 from agent.fleet.kubernetes.quantities import amount, is_guaranteed, written
+from agent.fleet.ports import as_ranges, in_ranges
 
 NATIVE_SINCE: Final = 29
 """KEP-753: sidecar containers are on by default."""
@@ -50,6 +54,65 @@ RESTART_PAUSE_S: Final = 310
 """The kubelet waits at most five minutes before it starts a container again."""
 PASS_ALL: Final = "egress: { unmatched: pass }\n"
 """The default agent configuration."""
+
+
+# What mTLS adds to a pod: interception of every port, a ServiceAccount token and the agent's `identity` section.
+
+
+def intercept_everything(
+    wanted: SidecarConfig, annotations: Mapping[str, str], agent_config: str, bound: frozenset[int], ports: Sequence[int]
+) -> SidecarConfig:
+    """The settings that mTLS implies. `bound`: the ports that `agent_config` names. `ports`: the peer ports that features declare."""
+    own = [port for port in bound if port]
+    if wanted.config or "cluster" in (yaml.safe_load(agent_config) or {}):
+        own += ports
+    outbound = wanted.outbound_ports if constants.PREFIX + "outbound-ports" in annotations else ("1-65535",)
+    excluded = (*wanted.exclude_inbound_ports, *as_ranges(port for port in own if not in_ranges(port, wanted.exclude_inbound_ports)))
+    return replace(wanted, mode="transparent", outbound_ports=outbound, exclude_inbound_ports=excluded)
+
+
+def unprotected_ports(sidecar: SidecarConfig) -> tuple[str, ...]:
+    """The ports at which callers must not use mTLS. Without a redirect, only the ingress listener accepts it."""
+    if sidecar.redirect != "none":
+        return sidecar.exclude_inbound_ports
+    return f"1-{constants.INGRESS_PORT - 1}", f"{constants.INGRESS_PORT + 1}-65535"
+
+
+def add_identity(spec: dict[str, Any], agent: dict[str, Any], config: InjectorConfig, wanted: SidecarConfig, callers: PodCallers) -> None:
+    """Only the agent's container mounts the token. Raises BadPod."""
+    issuer = config.issuer
+    if issuer is None or not issuer.trust_bundle:
+        raise BadPod("mTLS needs the issuer: set the chart's mtls.mode and let the injector roll out; --patch needs issuer.trust_bundle")
+    identity: dict[str, object] = {
+        "mode": wanted.mtls,
+        "trust_domain": issuer.trust_domain,
+        "issuer": {
+            "url": issuer.url,
+            "trust_bundle": issuer.trust_bundle,
+            "token_file": f"{constants.TOKEN_FOLDER}/token",
+            "directory": f"{constants.DATA_FOLDER}/identity",
+        },
+    }
+    if wanted.redirect != "none":
+        identity |= {"all_ports": True, "excluded_ports": wanted.exclude_inbound_ports}
+    if wanted.allow_callers:  # an image from an earlier release reads only this
+        identity["authorization"] = {"rules": [{"callers": wanted.allow_callers}]}
+    agent["env"].append({"name": "PILOTFISH_IDENTITY", "value": json.dumps(identity)})
+    agent["env"].append({"name": CALLERS_VARIABLE, "value": msgspec.json.encode(callers).decode()})
+    agent["volumeMounts"].append({"name": constants.TOKEN_VOLUME, "mountPath": constants.TOKEN_FOLDER, "readOnly": True})
+    token = {"audience": constants.TOKEN_AUDIENCE, "expirationSeconds": 3600, "path": "token"}
+    spec["volumes"].append({"name": constants.TOKEN_VOLUME, "projected": {"sources": [{"serviceAccountToken": token}]}})
+
+
+def redirect_scrapes(annotations: dict[str, str]) -> dict[str, str]:
+    """Point the conventional Prometheus annotations at the agent, because Prometheus has no identity."""
+    port, path = annotations.get("prometheus.io/port", ""), annotations.get("prometheus.io/path") or "/metrics"
+    is_plain = annotations.get("prometheus.io/scrape") == "true" and annotations.get("prometheus.io/scheme", "http") == "http"
+    target = f"{port}/{path.removeprefix('/')}"
+    if not is_plain or not re.fullmatch(METRICS_TARGET, target) or int(port) in constants.OWN_PORTS:
+        return annotations
+    through_agent = {"prometheus.io/port": str(constants.PROBE_PORT), "prometheus.io/path": METRICS_PATH}
+    return {constants.METRICS: target, **annotations, **through_agent}
 
 
 class Injected(msgspec.Struct, frozen=True):
@@ -107,7 +170,7 @@ def _inject(
     requested = effective_settings(annotations, namespace, config)
     warnings = [f"pilotfish: {text}" for text in unused_annotations(annotations, requested)]
     if requested.mtls != "disabled" and requested.redirect != "none":
-        annotations = mtls.redirect_scrapes(annotations)
+        annotations = redirect_scrapes(annotations)
         requested = effective_settings(annotations, namespace, config)
     declared = {**namespace.pod_defaults, **annotations}
     new = copy.deepcopy(pod)
@@ -139,8 +202,8 @@ def _inject(
         agent["env"].append({"name": "PILOTFISH_AGENT_WORKLOAD", "value": workload})
     excluded = ""
     if sidecar.mtls != "disabled":
-        mtls.add_identity(spec, agent, config, sidecar, pod_callers(annotations, namespace, config))
-        excluded = ",".join(mtls.unprotected_ports(sidecar))
+        add_identity(spec, agent, config, sidecar, pod_callers(annotations, namespace, config))
+        excluded = ",".join(unprotected_ports(sidecar))
     agent["env"] += record.variables(record.record_of(requested, config, agent_config, excluded), annotations)
     added = {
         constants.INJECTED: __version__,
@@ -173,7 +236,7 @@ def _own_annotations(pod: Any) -> dict[str, str]:
 def _with_implied(requested: SidecarConfig, declared: Mapping[str, str], agent_config: str, ports: Sequence[int]) -> SidecarConfig:
     """The settings with what the mTLS mode and the traffic mode imply."""
     if requested.mtls != "disabled" and requested.redirect != "none":
-        return mtls.intercept_everything(requested, declared, agent_config, bound_ports(agent_config), ports)
+        return intercept_everything(requested, declared, agent_config, bound_ports(agent_config), ports)
     outbound_ports = requested.outbound_ports if requested.mode == "transparent" else ()
     metrics = "" if requested.mtls == "disabled" else requested.metrics
     return msgspec.structs.replace(requested, outbound_ports=outbound_ports, metrics=metrics)

@@ -11,13 +11,30 @@ from agent.fleet.injector.annotations import BadPod, Unprotected
 from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.constants import PREFIX
 from agent.fleet.injector.findings import namespace_findings
-from agent.fleet.injector.patch import patch
 from agent.fleet.injector.pod import Injected
 from agent.fleet.injector.policy import Namespace
 
 API_VERSION: Final = "admission.k8s.io/v1"
 WARNING_LENGTH_MAX: Final = 256
 """The API server truncates longer warnings."""
+
+
+def patch(before: Any, after: Any, path: str = "") -> list[dict[str, Any]]:
+    """Return the JSON Patch (RFC 6902) that turns `before` into `after`. Lists are replaced whole, since their items have no identity."""
+    if before == after and type(before) is type(after):
+        return []
+    if not (isinstance(before, dict) and isinstance(after, dict)):
+        return [{"op": "replace", "path": path, "value": after}]
+    operations: list[dict[str, Any]] = []
+    for key in before.keys() | after.keys():
+        pointer = f"{path}/{key.replace('~', '~0').replace('/', '~1')}"
+        if key not in after:
+            operations.append({"op": "remove", "path": pointer})
+        elif key not in before:
+            operations.append({"op": "add", "path": pointer, "value": after[key]})
+        else:
+            operations.extend(patch(before[key], after[key], pointer))
+    return sorted(operations, key=lambda step: str(step["path"]))
 
 
 class BadReview(Exception):

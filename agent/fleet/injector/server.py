@@ -17,7 +17,6 @@ from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.discovery.server import DiscoveryServer
 from agent.fleet.injector.inherited_proxy import keep_inherited_proxy
 from agent.fleet.injector.issuer import Issuer
-from agent.fleet.injector.openshift import agent_uid
 from agent.fleet.injector.pod import Injected, inject
 from agent.fleet.injector.policy import Namespace, for_namespace, has_fleet_keys
 from agent.fleet.injector.review import BadReview, answer, answer_namespace
@@ -32,6 +31,26 @@ REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
 """The API server accepts 3 MiB requests, and a review contains the object at most twice."""
 SYNC_WAIT_S: Final = 60.0
 """How long readiness waits for discovery. After that, injection matters more."""
+UID_RANGE: Final = "openshift.io/sa.scc.uid-range"
+
+
+def last_uid(uid_range: str) -> int | None:
+    """Of `FIRST/SIZE` or `FIRST-LAST`. Applications get the first, and the agent must differ, so a range of one UID gives None."""
+    found = re.fullmatch(r"([0-9]{1,10})([/-])([0-9]{1,10})", uid_range)
+    if found is None:
+        return None
+    first, number = int(found[1]), int(found[3])
+    last = first + number - 1 if found[2] == "/" else number
+    return last if first < last < 2**31 else None
+
+
+async def agent_uid(api: Kubernetes, namespace: str) -> int | None:
+    """Choose the agent's UID on OpenShift, whose default policy admits only UIDs from the namespace's own range.
+
+    None if the namespace has no usable range. Raises KubernetesError.
+    """
+    found = await api.ask("GET", f"/api/v1/namespaces/{namespace}")
+    return last_uid((found["metadata"].get("annotations") or {}).get(UID_RANGE, ""))
 
 
 def _namespace(review: Any) -> str:

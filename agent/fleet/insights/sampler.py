@@ -7,17 +7,20 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from agent.core.pod_environment import CAPACITY_VARIABLE
 from agent.fleet.control.core.sections import ServiceReport
 from agent.fleet.coordinator.anomaly.observations import INGRESS
 from agent.fleet.coordinator.failure.config import InsightsConfig
+from agent.fleet.coordinator.failure.pod_usage import PodUsage
 from agent.fleet.coordinator.failure.tracker import is_memory
-from agent.fleet.insights.pod_source import PodSource
 from agent.fleet.insights.status import Signal
 from agent.proxy.agent_state import AgentState, LoadReport
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.telemetry.counters import ServiceCounters
 from agent.proxy.upstream.pool import Pool
+from agent.runtime.cgroup import Cgroup, read_cgroup
 
 if TYPE_CHECKING:
     from agent.cluster.node import ClusterNode
@@ -30,6 +33,47 @@ RATIO_DECAY: Final = 0.85
 SEARCH_EVERY: Final = 6
 """Searching for a process that was not found reads all of /proc, so it is not repeated at each sample."""
 NO_MEMORY_LIMIT: Final = "the application's memory limit is unknown; give its container one, or set insights.memory_limit"
+STALE_S: Final = 60.0
+"""The last values stand in for this long, so that the signals keep their history through a change of coordinator."""
+SILENT: Final = "no coordinator sends the pod's usage; enable the chart's coordinator, or set insights.metrics_url and memory_limit"
+
+
+def _read_own_cgroup() -> dict[str, float]:
+    cgroup = Cgroup.of()
+    return read_cgroup(cgroup) | {"cpu_seconds": cgroup.cpu_used_s()}
+
+
+class PodSource:
+    """The usage and limits of the agent's pod, which the coordinator reads from Kubernetes."""
+
+    def __init__(self, is_expected: bool) -> None:
+        """`is_expected`: the application has no other source, so the coordinator's silence is a problem."""
+        self._is_expected = is_expected
+        self._usage = PodUsage()
+        self._received_at = monotonic()
+        self._restarts: int | None = None
+        self._has_restarted = False
+
+    def receive(self, arguments: dict[str, str]) -> None:
+        self._usage = msgspec.json.decode(arguments["usage"], type=PodUsage)
+        self._received_at = monotonic()
+        self._has_restarted |= self._restarts not in (None, self._usage.restarts)
+        self._restarts = self._usage.restarts
+
+    def take_restart(self) -> bool:
+        """Whether a container of the application has restarted since the last call."""
+        has_restarted, self._has_restarted = self._has_restarted, False
+        return has_restarted
+
+    async def read(self) -> dict[str, float]:
+        """Raises LookupError."""
+        if self._usage.single_container:
+            return await asyncio.to_thread(_read_own_cgroup)
+        is_stale = monotonic() - self._received_at > STALE_S
+        problem = SILENT if is_stale else self._usage.problem
+        if problem and self._is_expected:
+            raise LookupError(problem)
+        return {} if is_stale else self._usage.values
 
 
 class Reading(NamedTuple):

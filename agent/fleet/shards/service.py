@@ -9,15 +9,18 @@ from agent.fleet.control.core.sections import AppliedMap, UsedSet
 from agent.fleet.discovery.messages import DeclaredShards
 from agent.fleet.placement.document import STRENGTH, MapError, ShardMap, decode, table_of
 from agent.fleet.placement.rates import Rates
-from agent.fleet.shards.open_sockets import follow_frames, rekey_sockets
 from agent.fleet.shards.requests import OwnedRequests
 from agent.proxy.addresses import parse_address
 from agent.proxy.agent_state import AgentState
+from agent.proxy.callers import caller_of
+from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.exchange import Exchange
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service
 from agent.proxy.routing.endpoint import EndpointSpec
+from agent.proxy.shards.reconnect import UnkeyedSocket
 from agent.proxy.shards.shard_set import OWNERS, ShardSet, ShardUse
+from agent.proxy.shards.ticket import Ticket
 
 if TYPE_CHECKING:
     from agent.fleet.control.client import ControlClient
@@ -33,6 +36,36 @@ RESETS_INTERVAL_S: Final = 2.0
 """Reset requests are reported within this time, before their owner is declared dead."""
 HAND_OVER_S: Final = 10.0
 """How long a departing agent waits for others to take over its shards."""
+
+
+def follow_frames(exchange: Exchange) -> None:
+    """Call when the application accepts an upgrade. A Close frame can only be sent at a known boundary between messages."""
+    if exchange.tunnel_filter is None and exchange.head.upgrade.lower() == b"websocket":
+        exchange.tunnel_filter = UnkeyedSocket()
+
+
+def rekey_sockets(connections: list[object], use: ShardUse, requests: OwnedRequests, now: float) -> None:
+    """Bring the application's open WebSockets under a shard key that was added or changed after they opened.
+
+    Give each open WebSocket the slot of its current key. `requests` then closes those whose slot has another owner.
+    """
+    for connection in connections:
+        if isinstance(connection, ClientConnection) and connection.exchange is not None:
+            _rekey(connection.exchange, use)
+    requests.on_new_map(now)
+
+
+def _rekey(exchange: Exchange, use: ShardUse) -> None:
+    follower = exchange.tunnel_filter
+    if exchange.over or not isinstance(follower, Ticket | UnkeyedSocket):
+        return
+    slot = use.slot(exchange.head, caller_of(exchange))
+    if slot < 0:
+        return
+    if isinstance(follower, UnkeyedSocket):
+        Ticket(use.shards, slot, exchange).hold()
+    elif follower.shards is use.shards:  # otherwise it ends when this agent leaves its set
+        follower.slot = slot
 
 
 class ShardSetState:

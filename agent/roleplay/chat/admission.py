@@ -7,13 +7,14 @@ Once a burst has ended, its turns keep their storage until their deadlines.
 """
 
 import asyncio
+import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from enum import StrEnum
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from agent.roleplay.chat.cpu_demand import cpu_demand_s
 from agent.runtime.shielding import shielded
 
 RUNNING_MAX: Final = 4
@@ -38,6 +39,19 @@ RECOVERY_S: Final = 2.0
 OVERTIME_SHARE: Final = 0.4
 """Of a turn's longest wait: how much longer the rest of a burst may take."""
 PAUSE_WAIT_S: Final = 0.05
+_SCHEDULER_STATS: Final = Path("/proc/self/schedstat")
+
+
+def cpu_demand_s() -> float:
+    """Measure how much CPU time this process wants, which on a crowded machine is more than it gets.
+
+    Return the CPU time used so far, plus on Linux the main thread's waits for a core.
+    """
+    try:
+        waited_ns = int(_SCHEDULER_STATS.read_bytes().split()[1])
+    except OSError, IndexError, ValueError:
+        waited_ns = 0
+    return time.process_time() + waited_ns / 1e9
 
 
 class Shed(StrEnum):

@@ -1,6 +1,7 @@
 """Builds a changed document's events from its current state, so a retry never sends data that has been erased since."""
 
 from collections.abc import Iterator, Sequence, Set
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
@@ -9,17 +10,24 @@ from msgspec.json import decode, encode
 
 from agent.core.clocks.vector import Vector, descends
 from agent.documents.config import DocumentWebhook
+from agent.documents.crdt.document import Document
+from agent.documents.crdt.entries import Entry, is_covered
 from agent.documents.crdt.partial import Selection
 from agent.documents.destinations.config import ELASTICSEARCH
 from agent.documents.destinations.interfaces import iso_timestamp
+from agent.documents.erasure.deletion import events_per_step
 from agent.documents.keys import DocumentKey
+from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService, Versioned
+from agent.documents.store import Need
 from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
-from agent.roleplay.chat.conversations.changes import ConversationChanges
+from agent.roleplay.chat.conversations import conversation_model as conversation
+from agent.roleplay.chat.conversations import history
+from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.layout import LAYOUT
 from agent.roleplay.chat.personas.model import COLLECTION as PERSONAS
-from agent.roleplay.events.conversation_scan import ConversationScan
 
 ROOMS: Final = "rooms"
 VALUE_BYTES_MAX: Final = 1024 * 1024
@@ -27,6 +35,41 @@ MESSAGES_PER_EVENT: Final = 100
 MESSAGE_BYTES_PER_EVENT: Final = 64 * 1024
 """With a conversation's metadata, an event then stays below 100 KiB, a common limit of web frameworks."""
 TRUNCATED_CHARACTERS: Final = 1000
+
+
+def _metadata(document: Document) -> object:
+    return conversation.metadata(document) if document.exists else None
+
+
+class ConversationScan:
+    """Bridges a gap in the change log by reading a conversation in pages. That finds every new or edited message, but no deleted one."""
+
+    def __init__(self, service: DocumentService, key: DocumentKey) -> None:
+        self.message_ids: list[str] = []
+        """Of all messages that it has passed."""
+        self._service = service
+        self._key = key
+
+    async def written_since(self, after: Vector, *, everything: bool) -> Versioned[Delta]:
+        """The version is that of the start, so whatever changes meanwhile is sent again. `everything` includes moved messages."""
+        metadata, version, _ = await self._service.inspect(self._key, _metadata, Selection())
+        messages: list[Raw] = []
+        last = history.START
+        need = Need(self._key, Selection())
+        partition = partition_of(self._key.id)
+        while page := await self._service.on_replica(partition, partial(self._page_after, last), need=need):
+            last = min(page[-1], key=Entry.order)
+            for entries in page:
+                self.message_ids.append(entries[0].key)
+                is_new = not all(is_covered(entry, after) for entry in entries) and conversation.is_news(entries)
+                if is_new or (everything and conversation.is_announced(entries)):
+                    messages.append(conversation.render(entries))
+        return Versioned(Delta({}, reset=True, messages=tuple(messages), metadata=metadata), version)
+
+    def _page_after(self, last: Entry, replica: Replica) -> list[list[Entry]]:
+        document = replica.load(self._key)
+        count = events_per_step(document) if replica.can_load_in_parts(document) else len(document.entries)
+        return replica.events_after(self._key, last, count)
 
 
 class Event(NamedTuple):

@@ -6,8 +6,7 @@ from typing import Final
 from agent.roleplay.rooms.clock import RoomClock
 from agent.roleplay.rooms.config import RoomsConfig
 from agent.roleplay.rooms.interfaces import Client, CloseCode, RoomStore
-from agent.roleplay.rooms.room import Room
-from agent.roleplay.rooms.stats import RoomStats
+from agent.roleplay.rooms.room import Room, RoomStats
 from agent.roleplay.rooms.tokens import Grant
 from agent.runtime.log import Logger
 from agent.runtime.timer_wheel import TimerWheel

@@ -1,25 +1,27 @@
 """One loaded room: its document, presence and clients."""
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Iterable
+import time
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import accumulate
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
+from agent.documents.yjs import ranges
 from agent.documents.yjs.admission import Admission
 from agent.documents.yjs.awareness import Awareness, State, decode_states, encode_states
 from agent.documents.yjs.encoding import MalformedError
+from agent.documents.yjs.messages import Kind
 from agent.documents.yjs.nesting import NestingBound, measure
 from agent.documents.yjs.replica import Applied, Replica
 from agent.documents.yjs.update import Update, combined, parse
-from agent.roleplay.rooms.broadcast import Broadcaster
-from agent.roleplay.rooms.clock import RoomClock
+from agent.roleplay.rooms.clock import SAVE_INTERVAL_S, RoomClock
+from agent.roleplay.rooms.frames import frame, frame_pieces
 from agent.roleplay.rooms.interfaces import Client, CloseCode, RoomError, RoomStore
-from agent.roleplay.rooms.relayed import RelayedEdits
-from agent.roleplay.rooms.saver import Saver
-from agent.roleplay.rooms.stats import RoomStats
 from agent.runtime.log import Logger
 
 INLINE_BYTES_MAX: Final = 16_384
@@ -31,6 +33,191 @@ SNAPSHOT_BYTES_MIN: Final = 16_384
 UNCONFIRMED_S: Final = 3.0
 """After this long, an agent saves another's relayed edit itself."""
 PRESENCE_QUERY: Final = b""
+PAUSE_PER_CLIENT_S: Final = 0.001
+"""Socket writes dominate the cost, so larger rooms pause longer between broadcasts. An edit in a quiet room is sent at once."""
+PAUSE_MAX_S: Final = 0.04
+BATCH_BYTES: Final = 1024 * 1024
+RETRY_S: Final = 1.0
+
+
+@dataclass(slots=True)
+class RoomStats:
+    """Counters behind the room metrics."""
+
+    updates: int = 0
+    storage_errors: int = 0
+    closes: Counter[int] = field(default_factory=Counter)
+
+
+class Saver:
+    """Writes a room's edits to storage in order and in batches, and keeps them in memory while storage fails."""
+
+    def __init__(self, write: Callable[[bytes], Awaitable[None]], on_error: Callable[[RoomError], None], clock: RoomClock) -> None:
+        self.unsaved_bytes = 0
+        self.task: asyncio.Task[None] | None = None
+        self._write = write
+        self._on_error = on_error
+        self._unsaved: list[Update] = []
+        self._waiters: list[tuple[int, Callable[[], None]]] = []
+        self._saved = 0
+        self._clock = clock
+        self._is_due = asyncio.Event()
+        self._may_hurry_at = 0.0
+        self._quiet_from = 0.0
+
+    def add(self, update: Update) -> None:
+        """The first edit after a pause is saved at once, and later ones together with the other rooms'."""
+        self._unsaved.append(update)
+        self.unsaved_bytes += update.size
+        now = time.monotonic()
+        if now >= self._quiet_from:
+            self.hurry()
+        self._quiet_from = now + SAVE_INTERVAL_S
+        if self.task is None:
+            self.task = asyncio.create_task(self._run())
+
+    def when_saved(self, callback: Callable[[], None]) -> None:
+        """Call back once every update added so far is durable."""
+        if self._unsaved:
+            self._waiters.append((self._saved + len(self._unsaved), callback))
+            self.hurry()
+        else:
+            callback()
+
+    def hurry(self) -> None:
+        """Save without waiting for the other rooms, at most once in an interval."""
+        now = time.monotonic()
+        if self._unsaved and now >= self._may_hurry_at:
+            self._may_hurry_at = now + SAVE_INTERVAL_S
+            self._is_due.set()
+
+    async def _run(self) -> None:
+        while self._unsaved:
+            self._clock.at_next_save(self._is_due.set)
+            await self._is_due.wait()
+            self._is_due = asyncio.Event()
+            fitting = sum(size <= BATCH_BYTES for size in accumulate(update.size for update in self._unsaved))
+            batch = self._unsaved[: max(fitting, 1)]
+            try:
+                await self._write(combined(batch).encode())
+            except RoomError as error:
+                self._on_error(error)
+                await asyncio.sleep(RETRY_S)
+                continue
+            del self._unsaved[: len(batch)]
+            self.unsaved_bytes -= sum(update.size for update in batch)
+            self._saved += len(batch)
+            while self._waiters and self._waiters[0][0] <= self._saved:
+                self._waiters.pop(0)[1]()
+        self.task = None
+
+
+class _Edit(NamedTuple):
+    update: Update
+    received_at: float
+
+
+class RelayedEdits:
+    """Tracks the edits that other agents have relayed, until they appear in storage.
+
+    Their agent may crash before it saves them. A client that then reconnects here does not send them again, because this agent has them.
+    So this agent saves those that stay unconfirmed.
+    """
+
+    def __init__(self) -> None:
+        self._edits: dict[bytes, _Edit] = {}
+        """By their encoding."""
+
+    def __bool__(self) -> bool:
+        return bool(self._edits)
+
+    def add(self, encoded: bytes, update: Update, now: float) -> None:
+        self._edits[encoded] = _Edit(update, now)
+
+    def confirm_identical(self, stored: bytes) -> bool:
+        """Whether a stored update is one of the edits, and so needs no parsing."""
+        return self._edits.pop(stored, None) is not None
+
+    def confirm(self, stored: Update) -> None:
+        self._edits = {encoded: edit for encoded, edit in self._edits.items() if not _includes(stored, edit.update)}
+
+    def take(self, received_before: float) -> list[Update]:
+        overdue = [encoded for encoded, edit in self._edits.items() if edit.received_at < received_before]
+        return [self._edits.pop(encoded).update for encoded in overdue]
+
+
+def _includes(whole: Update, part: Update) -> bool:
+    for client, runs in part.runs.items():
+        reached = runs[0].clock
+        for run in whole.runs.get(client, ()):
+            if run.clock <= reached < run.end:
+                reached = run.end
+        if reached < runs[-1].end:
+            return False
+    for client, deleted in part.deletions.items():
+        stored = whole.deletions.get(client, ranges.empty())
+        if any(ranges.total(ranges.within(stored, start, end)) < end - start for start, end in ranges.pairs(deleted)):
+            return False
+    return True
+
+
+class Broadcaster:
+    """Sends a room's edits and presence to its clients, in batches while the room is busy."""
+
+    def __init__(self) -> None:
+        self.clients: set[Client] = set()
+        self._loop = asyncio.get_running_loop()
+        self._updates: list[Update] = []
+        self._states: dict[int, State] = {}
+        self._paused_writers: list[Callable[[], None]] = []
+        self._scheduled = False
+        self._next_at = 0.0
+
+    def send_update(self, update: Update) -> None:
+        self._updates.append(update)
+        self._schedule()
+
+    def send_presence(self, states: list[State]) -> None:
+        if states:
+            self._states.update((state.client, state) for state in states)
+            self._schedule()
+
+    @property
+    def pause_s(self) -> float:
+        return min(PAUSE_PER_CLIENT_S * len(self.clients), PAUSE_MAX_S)
+
+    def before_next(self, resume: Callable[[], None]) -> None:
+        """Resume a paused writer just in time for its edits to make the next broadcast."""
+        self._paused_writers.append(resume)
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_at(self._next_at, self._on_due)
+
+    def _on_due(self) -> None:
+        writers, self._paused_writers = self._paused_writers, []
+        if writers:
+            self._loop.call_soon(self._loop.call_soon, self._flush)  # two iterations, so that their sockets are polled first
+        else:
+            self._flush()
+        for resume in writers:
+            resume()
+
+    def _flush(self) -> None:
+        updates, self._updates = self._updates, []
+        states, self._states = self._states, {}
+        self._scheduled = False
+        frames = b"".join(frame_pieces(Kind.UPDATE, combined(updates).pieces())) if updates else b""
+        if states:
+            frames += frame(Kind.AWARENESS, encode_states(states.values()))
+        if frames:
+            self._next_at = self._loop.time() + self.pause_s
+            for client in tuple(self.clients):
+                client.write(frames)
+        if self._paused_writers:
+            self._schedule()
 
 
 class Room:

@@ -6,14 +6,18 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from http.client import HTTPException
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from agent.cli import http_client
+from agent.database.config import DatabaseConfig
 from agent.tools.demo import applications, backing_services, layout, members, services
-from agent.tools.demo.backing_services import UnavailableError
+from agent.tools.demo.backing_services import SHARDING_VERSION_MIN, SHARDS, TABLE, UnavailableError
 from agent.tools.demo.children import end_children, free_address, unused_ports
-from agent.tools.demo.database_demo import add_shards
+from agent.tools.demo.layout import FleetLayout
 from agent.tools.demo.process import LocalProcess
 from agent.tools.demo.stop_signals import StopSignals
 from agent.tools.demo.traffic import Traffic
@@ -25,6 +29,38 @@ RATE: Final = 16.0
 SENDERS: Final = 4
 """Requests per second to each tavern, and the connections that share them, so that a slow service hardly lowers the rate."""
 OPTIONAL: Final = ("Redis", "PostgreSQL", "Prometheus")
+
+
+def add_shards(plan: FleetLayout, server: LocalProcess, login: dict[str, str], major_version: int, port: Callable[[], int]) -> None:
+    """Shard the local fleet's `visits` table over two databases, with a router in every agent.
+
+    Does nothing without the postgres extra or PostgreSQL 17; the applications then use the server directly.
+    """
+    if major_version < SHARDING_VERSION_MIN or not all(map(find_spec, ("psycopg", "postgast"))):
+        return
+    from agent.database.admin import operations
+    from agent.database.admin.cluster import FAILURES, Cluster
+
+    plan.sharding = {
+        "shards": {name: f"postgresql://{login['PGUSER']}@{plan.database}/{name}" for name in SHARDS},
+        "password": login["PGPASSWORD"],
+        "tables": {"visits": {"key": "name"}},
+    }
+    for member in plan.members:
+        member.database_env = {"PGPORT": str(number := port()), "PGDATABASE": SHARDS[0]}
+        member.sections["database"] = {"listen": f"127.0.0.1:{number}", **plan.sharding}
+
+    def initialize() -> bool:
+        try:
+            with Cluster(msgspec.convert(plan.sharding, DatabaseConfig)) as cluster:
+                operations.init(cluster, TABLE, buckets=16)
+        except FAILURES as error:
+            with server.log.open("a", encoding="utf-8") as log:
+                print(f"waiting to initialize the shards: {error}", file=log)
+            return False
+        return True
+
+    server.ready = initialize
 
 
 class Fleet:

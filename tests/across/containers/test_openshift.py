@@ -8,7 +8,7 @@ import json
 import pytest
 import yaml
 
-from agent.fleet.injector.openshift import UID_RANGE
+from agent.fleet.injector.server import UID_RANGE
 from tests.across.containers import cluster
 from tests.across.containers.cluster import FULL, REPOSITORY, RESTRICTED, SLIM, TIMEOUT, UNPRIVILEGED, apply, await_rollouts, pod, service
 from tests.across.containers.shell import attempt, build, eventually, run

@@ -16,7 +16,7 @@ from typing import Any
 import jsonpatch  # type: ignore[import-untyped]
 import yaml
 
-from agent.fleet.injector.certificates import IssuedCertificates, issue
+from agent.fleet.injector.renewal import IssuedCertificates, issue
 from tests.harness.agent import build_directory
 from tests.harness.wait import wait_until
 

@@ -11,7 +11,7 @@ from pkgutil import resolve_name
 
 WRAPPER = (sys.executable, "-P", __file__)
 DURATIONS = {
-    "agent.roleplay.chat.completions.context_limits:LIFETIME_S": 1.0,
+    "agent.roleplay.chat.completions.model_call:LIFETIME_S": 1.0,
     "agent.roleplay.chat.indexes.scopes:IDLE_S": 0.01,
     "agent.roleplay.chat.search.searches:SWEEP_INTERVAL_S": 0.5,
     "agent.cache.http.freshness:HEURISTIC_MAX_S": 3.0,

@@ -2,11 +2,13 @@
 
 import argparse
 import asyncio
+import json
 import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -16,6 +18,7 @@ from agent.cache.redis.cluster.load import Measures
 from agent.cache.redis.cluster.plan import Move, Rules, SlotMovePlan
 from agent.cache.redis.cluster.repair import Repair
 from agent.cache.redis.cluster.report import blocking
+from agent.cache.redis.cluster.slots import SLOTS, key_slot
 from agent.cache.redis.manager import inspection
 from agent.cache.redis.manager.fleet import Fleet, Unreachable
 from agent.cache.redis.manager.gather import SamplingOptions
@@ -26,9 +29,9 @@ from agent.cache.redis.manager.node import NodeError, ReplyError
 from agent.cache.redis.manager.rebalance import Outcome, Rebalance
 from agent.cache.redis.manager.repairer import Repairer
 from agent.cache.redis.manager.throttle import RateLimits, Throttle
+from agent.cli import http_client
 from agent.cli.cluster_text import print_result
 from agent.cli.commands.redis import output as text
-from agent.cli.commands.redis.hot_slots import reported_operations
 from agent.cli.commands.redis.target import RedisTarget, UsageError, where
 from agent.cli.escaping import plain
 
@@ -36,6 +39,35 @@ FAILURES: Final = (Unreachable, NodeError, ReplyError, ClusterBusy)
 PROGRESS_S: Final = 5.0
 
 __all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
+BYTES_MAX: Final = 16 * 1024 * 1024
+
+
+def reported_operations(sources: Sequence[str]) -> dict[int, float]:
+    """Read per-slot and per-key operation rates from agents, because Redis does not track them.
+
+    Sum operations per second by slot over all sources.
+
+    Each is a file or URL, such as an agent's ``/v1/hot``, with JSON ``keys`` and ``slots``. Raises UsageError.
+    """
+    found: dict[int, float] = {}
+    for source in sources:
+        try:
+            document = json.loads(_read(source))
+            rates = [(int(slot), float(ops)) for slot, ops in document.get("slots", {}).items()]
+            rates += [(key_slot(key.encode()), float(ops)) for key, ops in document.get("keys", {}).items()]
+        except (OSError, ValueError, AttributeError, TypeError) as error:
+            raise UsageError(f"{source}: {error}") from error
+        if not all(0 <= slot < SLOTS and 0 <= ops < float("inf") for slot, ops in rates):
+            raise UsageError(f"{source}: expected slots 0 to {SLOTS - 1} and non-negative operations per second")
+        for slot, ops in rates:
+            found[slot] = found.get(slot, 0.0) + ops
+    return found
+
+
+def _read(source: str) -> bytes:
+    if not source.startswith(("http://", "https://")):
+        return Path(source).read_bytes()
+    return http_client.download(source, BYTES_MAX)
 
 
 async def _inspect(target: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet | None]:

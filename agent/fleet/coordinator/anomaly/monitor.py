@@ -1,12 +1,11 @@
 """Turns detector output for one live metric into symptoms that are worth an operator's attention."""
 
 from collections import deque
-from statistics import median
+from statistics import median, median_low
 from typing import Final
 
 from msgspec import Struct
 
-from agent.fleet.coordinator.anomaly.baseline import Baseline
 from agent.fleet.coordinator.anomaly.detector import WARM_UP, Anomaly, Detector
 
 CONFIRMATIONS: Final = 3
@@ -17,6 +16,30 @@ RISE: Final = 2.0
 NOISE_MARGIN: Final = 4.0
 NEW_NORMAL: Final = 360
 """A change in traffic or latency that lasts this many points becomes the new baseline. Errors never do."""
+BLOCK: Final = 30
+BLOCKS: Final = 36
+"""Three hours at the default interval."""
+
+
+class Baseline:
+    """The usual level of a live metric over the last hours. Unlike the detector's memory, neither a slow rise nor an old spike moves it."""
+
+    def __init__(self) -> None:
+        self._block: list[float] = []
+        self._blocks: deque[tuple[float, float]] = deque(maxlen=BLOCKS)
+        self.level: float | None = None
+        """The lower quartile of the blocks' medians."""
+        self.noise = 0.0
+        """The usual distance from a block's median to its 90th percentile."""
+
+    def add(self, value: float) -> None:
+        self._block.append(value)
+        if len(self._block) < BLOCK:
+            return
+        values, self._block = sorted(self._block), []
+        self._blocks.append((values[BLOCK // 2], values[BLOCK * 9 // 10] - values[BLOCK // 2]))
+        self.level = sorted(middle for middle, _ in self._blocks)[len(self._blocks) // 4]
+        self.noise = median_low(noise for _, noise in self._blocks)
 
 
 class Symptom(Struct):

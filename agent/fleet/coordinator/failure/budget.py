@@ -7,14 +7,56 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct
 
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Prediction
-from agent.fleet.coordinator.failure import memory
 from agent.fleet.coordinator.failure.config import RecoveryConfig
+from agent.fleet.coordinator.failure.tracker import is_memory
 
 HOUR_S: Final = 3_600.0
 SATURATION: Final = frozenset(("queue", "pool", "cpu_throttling"))
 Phase = Literal["dry_run", "blocked", "draining", "restarting", "replacing", "done", "failed"]
 Group = tuple[str, str, str]
 """(service, region, namespace): the replicas that can take over from each other."""
+FULL: Final = 0.95
+"""No replica is taken beyond this share of its memory limit."""
+LOAD_RISE: Final = 1.1
+"""A load has risen once it is this many times its lowest earlier value."""
+
+
+class Baseline(NamedTuple):
+    """A replica when its load last rose."""
+
+    utilization: float
+    levels: dict[str, float]
+    """By memory signal, as shares of the limits."""
+
+
+def levels_of(report: InsightsReport) -> dict[str, float]:
+    return {signal: history.peak for signal, history in report.histories.items() if is_memory(signal)}
+
+
+def next_baseline(baseline: Baseline | None, report: InsightsReport) -> Baseline | None:
+    """Call with each of a replica's reports."""
+    utilization = report.utilization
+    if utilization is None:
+        return None
+    if baseline is None or utilization > LOAD_RISE * baseline.utilization:
+        return Baseline(utilization, levels_of(report))
+    return baseline._replace(utilization=min(utilization, baseline.utilization))
+
+
+def level_with_more_traffic(report: InsightsReport, baseline: Baseline | None, added_share: float) -> float:
+    """Estimate whether the remaining replicas have the memory to take over another's traffic.
+
+    A replica's memory is taken to grow in proportion to its traffic, which overestimates the need. The exception is what it has gained
+    while its load was level: more requests cannot be the cause of that, so it is a leak or a cache.
+    The fullest memory signal's share of its limit, if the replica's traffic grew by `added_share` of itself. 0 if it reports none.
+    """
+    earlier = baseline.levels if baseline is not None else {}
+    expected = [0.0]
+    for signal, level in levels_of(report).items():
+        settled = report.histories[signal].settled or 0.0
+        for_traffic = min(level, max(earlier.get(signal, level), settled))
+        expected.append(level + added_share * for_traffic)
+    return max(expected)
 
 
 class RetirementReport(Struct, frozen=True):
@@ -45,7 +87,7 @@ class Replica(NamedTuple):
     retirement: RetirementReport = RetirementReport()
     revision: str = ""
     """Identifies its pod's template."""
-    baseline: memory.Baseline | None = None
+    baseline: Baseline | None = None
 
 
 class Recovery(Struct, frozen=True, kw_only=True):
@@ -121,7 +163,7 @@ def _futility(remaining: Sequence[Replica], config: RecoveryConfig) -> str:
 
 
 def _fullest(remaining: Sequence[Replica], added_share: float) -> float:
-    return max(memory.level_with_more_traffic(one.insights, one.baseline, added_share) for one in remaining)
+    return max(level_with_more_traffic(one.insights, one.baseline, added_share) for one in remaining)
 
 
 def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryConfig) -> str:
@@ -131,7 +173,7 @@ def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryCo
         return "no other replica is available"
     if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > config.utilization_max:
         return "the remaining replicas exceed utilization_max"
-    if _fullest(remaining, 0.0) > memory.FULL:
+    if _fullest(remaining, 0.0) > FULL:
         return "a remaining replica is short of memory"
     quorum_objections = (quorum_objection(one, (), config) for one in replicas if one.agent == recovery.agent)
     return _futility(remaining, config) or next(quorum_objections, "")
@@ -157,7 +199,7 @@ def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence
         return "the replicas' load is unknown; install metrics-server, or set insights.process, metrics_url or capacity"
     if load / len(remaining) > config.utilization_max:
         return "the remaining replicas would exceed utilization_max"
-    if _fullest(remaining, 1 / len(remaining)) > memory.FULL:
+    if _fullest(remaining, 1 / len(remaining)) > FULL:
         return "a remaining replica may lack the memory for its share"
     if any(prediction.signal in SATURATION for one in remaining for prediction in one.insights.predictions):
         return "a remaining replica is predicted to saturate"

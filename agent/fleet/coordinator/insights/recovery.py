@@ -6,42 +6,51 @@ Each phase is stored with its audit record before it takes effect, so a new lead
 """
 
 import asyncio
+import os
+import re
 from collections.abc import Iterable
 from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
 from typing import Final, get_args
 
 import msgspec
 from aiohttp import web
+from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.schema import Named
+from agent.core.webhook_signature import secret_of
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Prediction
 from agent.fleet.coordinator.audit import AuditEvent
+from agent.fleet.coordinator.config import CoordinatorConfig
 from agent.fleet.coordinator.failure.budget import (
     HOUR_S,
+    Baseline,
     Group,
     Phase,
     Recovery,
     Replica,
     curable,
     is_curable,
+    next_baseline,
     objection,
     quorum_objection,
     shortage,
     total_load,
 )
-from agent.fleet.coordinator.failure.evidence import missing_evidence
-from agent.fleet.coordinator.failure.memory import Baseline, next_baseline
+from agent.fleet.coordinator.failure.evidence import Evidence, missing_evidence
+from agent.fleet.coordinator.failure.pod_usage import COMMAND, PodUsage
 from agent.fleet.coordinator.fleet import AgentCommandError
-from agent.fleet.coordinator.insights.pod_limits import oom_kills
-from agent.fleet.coordinator.insights.restart import RestartError, preflight, restart
-from agent.fleet.coordinator.insights.stored_evidence import StoredEvidence
-from agent.fleet.coordinator.insights.usage_relay import UsageRelay
+from agent.fleet.coordinator.insights.pod_limits import oom_kills, usage
 from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord
-from agent.fleet.coordinator.store.interfaces import Term
+from agent.fleet.coordinator.scaling import webhook
+from agent.fleet.coordinator.scaling.pod_metrics import MeasuredPod, list_pod_metrics
+from agent.fleet.coordinator.store.interfaces import OutcomeUnknown, Store, StoreUnavailable, Term
 from agent.fleet.coordinator.workloads.pod import Pod
 from agent.fleet.coordinator.workloads.replica import pod_key, replica_of, service_of
+from agent.fleet.kubernetes.client import Kubernetes, KubernetesError, own_cluster
 from agent.runtime.routes import Route
 
 PREFIX: Final = "recovery/v1/"
@@ -53,6 +62,173 @@ SHORTAGE_S: Final = 5.0
 """A recovery pauses while the instance is needed after all, and fails if that lasts this long."""
 RESTART_GRACE_S: Final = 5.0
 """An agent stays drained this long after the timeout, in case a restart was requested at the last moment."""
+_NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
+EVIDENCE_PREFIX: Final = "recovery-evidence/v1/"
+REFRESH_S: Final = 24 * HOUR_S
+KEEP_S: Final = 30 * 24 * HOUR_S
+"""The evidence of a workload without replicas is deleted after this long."""
+CHANGES_PER_SAVE: Final = 20
+
+
+class UsageRelay:
+    """Sends each agent in a pod its application's usage and limits.
+
+    A sidecar sees neither the processes nor the cgroup of another container, and holds no Kubernetes credentials. The resource metrics API
+    has the usage of every container, and needs no privilege in the pod.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        config = context.config.scaling.kubernetes
+        self._api = Kubernetes(config.server or own_cluster(os.environ), config.token_file, config.authorities)
+        self._failing: set[str] = set()
+        """The namespaces whose metrics cannot be read."""
+
+    async def run(self) -> None:
+        """Run until cancelled. Kubernetes is not called until an agent with `insights` reports a pod."""
+        try:
+            while True:
+                await asyncio.sleep(self._context.config.insights.interval)
+                await asyncio.gather(*(self._update(namespace, pods) for namespace, pods in self._by_namespace().items()))
+        finally:
+            await self._api.close()
+
+    def _by_namespace(self) -> dict[str, dict[str, Pod]]:
+        """The pods of the live agents with `insights`, by namespace and agent."""
+        found: dict[str, dict[str, Pod]] = {}
+        for record in self._context.fleet.agents.values():
+            if record.state != "alive" or record.report.insights is None:
+                continue
+            if (pod := replica_of(record, self._context.pods).pod) is not None:
+                found.setdefault(pod.metadata.namespace, {})[record.id] = pod
+        return found
+
+    async def _update(self, namespace: str, pods: dict[str, Pod]) -> None:
+        measured: dict[str, MeasuredPod] = {}
+        problem = ""
+        try:
+            measured = {one.metadata.name: one for one in await list_pod_metrics(self._api, namespace)}
+            self._failing.discard(namespace)
+        except (KubernetesError, msgspec.ValidationError) as error:
+            problem = f"the coordinator cannot read the pod's usage, which needs metrics-server: {error}"
+            if namespace not in self._failing:
+                self._failing.add(namespace)
+                self._context.log.warning("pod_metrics_unavailable", namespace=namespace, error=str(error), text="cannot predict OOM kills")
+        await asyncio.gather(*(self._send(agent, usage(pod, measured.get(pod.metadata.name), problem)) for agent, pod in pods.items()))
+
+    async def _send(self, agent: str, measured: PodUsage) -> None:
+        with suppress(AgentCommandError):  # the next round repeats it
+            await self._context.fleet.order(agent, COMMAND, {"usage": msgspec.json.encode(measured).decode()}, wait_s=1.0)
+
+
+class _Record(Struct, frozen=True):
+    evidence: Evidence
+    seen_at: float
+
+
+def _evidence_key(group: Group, signal: str) -> str:
+    return EVIDENCE_PREFIX + sha256(msgspec.json.encode((group, signal))).hexdigest()[:32]
+
+
+class StoredEvidence:
+    """Keeps each workload's evidence in the store, so that it outlives pods and leaders."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._records: dict[str, _Record] = {}
+        self._unsaved: set[str] = set()
+
+    async def load(self) -> None:
+        """Raises StoreUnavailable."""
+        entries, _ = await self._store.list(EVIDENCE_PREFIX)
+        self._records = {entry.key: msgspec.json.decode(entry.value, type=_Record) for entry in entries}
+        self._unsaved.clear()
+
+    def get(self, group: Group, signal: str) -> Evidence:
+        record = self._records.get(_evidence_key(group, signal))
+        return Evidence() if record is None else record.evidence
+
+    def put(self, group: Group, signal: str, evidence: Evidence, now: float) -> None:
+        key = _evidence_key(group, signal)
+        known = self._records.get(key, _Record(Evidence(), now))
+        if evidence != known.evidence or now - known.seen_at > REFRESH_S:
+            self._records[key] = _Record(evidence, now)
+            self._unsaved.add(key)
+
+    async def save(self, term: Term, now: float) -> None:
+        """Write some of the changes. Later calls catch up, also after the store was unavailable. Raises TermOver."""
+        expired = [key for key, record in self._records.items() if now - record.seen_at > KEEP_S][:CHANGES_PER_SAVE]
+        changed = sorted(self._unsaved.difference(expired))[:CHANGES_PER_SAVE]
+        if not changed and not expired:
+            return
+        try:
+            await self._store.commit({key: msgspec.json.encode(self._records[key]) for key in changed}, expired, term=term)
+        except StoreUnavailable, OutcomeUnknown:
+            return
+        self._unsaved.difference_update(changed, expired)
+        for key in expired:
+            del self._records[key]
+
+
+class RestartError(Exception):
+    """The restart was refused or could not be requested."""
+
+
+async def preflight(config: CoordinatorConfig, recovery: Recovery) -> str:
+    """Check that a restart can be requested before any traffic moves. Returns the pod's UID, if any. Raises RestartError."""
+    if config.recovery.mode == "evict":
+        return await _evict(config, recovery, dry_run=True)
+    try:
+        secret_of(Path(config.scaling.webhook_secret_file).read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        raise RestartError(f"coordinator.scaling.webhook_secret_file: {error}") from None
+    return ""
+
+
+async def restart(config: CoordinatorConfig, recovery: Recovery, now: float) -> None:
+    """Restart an instance through the Kubernetes Eviction API, which honours PodDisruptionBudgets, or through a signed webhook.
+
+    Safe to repeat: an eviction names the pod's UID, and a webhook keeps its `webhook-id`. Raises RestartError.
+    """
+    if config.recovery.mode == "evict":
+        await _evict(config, recovery, dry_run=False)
+        return
+    url, identifier = config.recovery.webhook, f"recovery-{recovery.instance}-{recovery.started_at:.0f}"
+    data = {name: getattr(recovery, name) for name in ("agent", "service", "region", "pod", "namespace", "signal", "evidence")}
+    try:
+        await webhook.deliver(url, config.scaling.webhook_secret_file, identifier, now, {"type": "recovery.restart", "data": data})
+    except webhook.WebhookError as error:
+        raise RestartError(str(error).replace(url, "webhook")) from None
+
+
+async def _evict(config: CoordinatorConfig, recovery: Recovery, dry_run: bool) -> str:
+    api = config.scaling.kubernetes
+    server = api.server or own_cluster(os.environ)
+    if not server:
+        raise RestartError("no Kubernetes API; set coordinator.scaling.kubernetes.server")
+    if not _NAME.fullmatch(recovery.pod) or not _NAME.fullmatch(recovery.namespace):
+        raise RestartError("the agent reports no pod; set POD_NAME and POD_NAMESPACE in its environment")
+    client = Kubernetes(server, api.token_file, api.authorities)
+    path, uid = f"/api/v1/namespaces/{recovery.namespace}/pods/{recovery.pod}", recovery.pod_uid
+    try:
+        if dry_run:
+            metadata = (await client.ask("GET", path))["metadata"]
+            if not metadata.get("ownerReferences"):
+                raise RestartError("the pod has no controller that would replace it")
+            uid = metadata["uid"]
+        eviction = {
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"name": recovery.pod, "namespace": recovery.namespace},
+            "deleteOptions": {"preconditions": {"uid": uid}},
+        }
+        await client.ask("POST", f"{path}/eviction" + ("?dryRun=All" if dry_run else ""), eviction)
+    except KubernetesError as error:
+        if dry_run or error.status not in (404, 409):  # otherwise that pod is already gone
+            raise RestartError(str(error)) from None
+    finally:
+        await client.close()
+    return uid
 
 
 def _key(recovery: Recovery) -> str:

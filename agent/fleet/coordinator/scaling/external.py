@@ -4,13 +4,15 @@ Source: k8s.io/metrics, `pkg/apis/external_metrics/v1beta1`. The Kubernetes API 
 `APIService`, with a client certificate from the aggregation layer's request header CA.
 """
 
+import asyncio
 import re
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 from aiohttp import web
 
-from agent.fleet.coordinator.scaling.client_names import allowed_names
 from agent.fleet.coordinator.scaling.config import ExternalMetrics
 from agent.fleet.coordinator.scaling.policy import ScalingStatus
 from agent.fleet.coordinator.scaling.status_cache import StatusCache, in_namespace
@@ -22,6 +24,22 @@ REPLICAS: Final = "pilotfish_replicas"
 LOAD: Final = "pilotfish_load_ahead"
 LABEL: Final = "service"
 _TERM: Final = re.compile(r"\s*([A-Za-z0-9./_-]+)\s*==?\s*([A-Za-z0-9._-]*)\s*")
+
+
+async def allowed_names(config: ExternalMetrics) -> tuple[str, ...]:
+    """The common names under which the Kubernetes API server may call the external metrics API.
+
+    Empty allows every client of a trusted CA, as in Kubernetes. Raises OSError if the names are unknown.
+    """
+    if not config.names_file:
+        return config.tls.names
+    try:
+        text = await asyncio.to_thread(Path(config.names_file).read_bytes)
+        return msgspec.json.decode(text, type=tuple[str, ...])
+    except (OSError, msgspec.DecodeError) as error:
+        if config.tls.names:
+            return config.tls.names
+        raise OSError(f"cannot read external_metrics.names_file: {error}") from None
 
 
 def application(status_cache: StatusCache, config: ExternalMetrics) -> web.Application:

@@ -9,11 +9,14 @@ before the next is considered. An author who has been considered waits for nothi
 """
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from agent.documents.interface.service import Changed, DocumentService, State
+from agent.documents.replica import ERASURES
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.cells import names
 from agent.roleplay.cells.cell import Cell
@@ -22,8 +25,8 @@ from agent.roleplay.cells.directory.detached import DetachedChats
 from agent.roleplay.cells.directory.records import Stage
 from agent.roleplay.cells.directory.tenancy import Author, Role, Tenancy, digest, role_of_write
 from agent.roleplay.cells.moves.source import MOVE, MoveQuery
+from agent.roleplay.cells.names import name_in
 from agent.roleplay.cells.ownership.contents import Contents, authors_of, contents_of, speaks_for_name, with_contents
-from agent.roleplay.cells.ownership.guests import Guests
 from agent.roleplay.cells.ownership.recording import replace_tenancy
 from agent.roleplay.cells.ownership.users import LOOKUP_S, Users
 from agent.roleplay.cells.routing.router import REPORT_S, Handle, Routed, Router, Use
@@ -31,6 +34,42 @@ from agent.runtime.api.errors import NO, ApiError
 
 HEAD_START_S: Final = 0.5
 """Time for a write to reach the cell to which it has moved its chat. A waiting one that overtook it could move the chat back."""
+GUESTS_MAX: Final = 50_000
+
+
+class Guests:
+    """Remembers the *guests* of chats: authors who write under another name, and do not own the chat.
+
+    Saves a guest's further messages a call to that author's home.
+    """
+
+    def __init__(self, service: DocumentService) -> None:
+        self._chats: dict[str, set[str]] = {}
+        """By author."""
+        self._added = 0
+        service.change_listeners.append(self._on_changes)
+
+    def unknown(self, chat: str, authors: Collection[str]) -> bool:
+        """Return whether any of the authors may own the chat. The storage thread calls this too."""
+        others = (author for author in authors if author != name_in(chat))
+        return any(chat not in self._chats.get(author, ()) for author in others)
+
+    def add(self, chat: str, authors: Collection[str]) -> None:
+        if self._added >= GUESTS_MAX:
+            self._chats.clear()
+            self._added = 0
+        self._added += len(authors)
+        for author in authors:
+            self._chats.setdefault(author, set()).add(chat)
+
+    def discard(self, chat: str, authors: Collection[str]) -> None:
+        for author in authors:
+            self._chats.get(author, set()).discard(chat)
+
+    def _on_changes(self, changed: Changed | None, before: State) -> None:
+        """Forget all guests after an erasure. That of an author, a prefix or a persona can leave a chat to one user."""
+        if changed is None or any(key.collection == ERASURES for key in changed):
+            self._chats.clear()
 
 
 def _role_of(write: Routed) -> Role:

@@ -1,7 +1,7 @@
 """Serves personas as models, in OpenAI's chat completions format.
 
 `api` authenticates a request. `turn` has the owner begin the turn, which stores the new messages and returns what to recall. `model_call`
-adds that to the request (`prompt`) within what the model accepts (`context_limits`). `relay` passes the response to the client, and to
+adds that to the request (`prompt`) within what the model accepts (`model_call`). `relay` passes the response to the client, and to
 the `recorder`, which ends the turn.
 
 A turn is two operations at the owner of the user's partition. Paths are below `agent/roleplay/chat`.

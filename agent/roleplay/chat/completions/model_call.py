@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from cachetools import FIFOCache
 from msgspec.json import encode
 
-from agent.roleplay.chat.completions import context_limits, prompt, relay
-from agent.roleplay.chat.completions.context_limits import ContextLimits
+from agent.roleplay.chat.completions import prompt, relay
 from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.model_server import ModelServer
 from agent.runtime.api.call import Call
@@ -27,6 +27,59 @@ _INVALID: Final = (400, 413, 422)
 _ERROR_FIRST: Final = re.compile(rb'\s*(?:event: ?error\s|error:|(?:data:)?\s*\{\s*"error"\s*:\s*["{])')
 _USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
 _UNKNOWN_FIELD: Final = re.compile(rb"extra|unknown|unrecognized|unsupported|not (?:permitted|allowed|supported)", re.IGNORECASE)
+USERS_MAX: Final = 100_000
+LIFETIME_S: Final = 3600.0
+"""After this long a limit is tried again, since the model behind the name may have changed."""
+MARGIN: Final = 0.97
+TOKENS_MIN: Final = 256
+"""Smaller numbers in an error are no context size."""
+ERROR_BYTES_MAX: Final = 4096
+_OVERFLOW: Final = re.compile(
+    rb"context[ _](?:length|size|window|limit)|too (?:long|large|many tokens)|maximum[^.]{0,40}tokens|token limit", re.IGNORECASE
+)
+_LIMIT: Final = re.compile(
+    rb'(?:n_ctx\W+|context (?:length|size|window)[^\d",]{0,24}|maximum of |tokens allowed \(|tokens > |limit of )(\d{3,8})',
+    re.IGNORECASE,
+)
+_REQUESTED: Final = re.compile(
+    rb"(?:n_prompt_tokens\W+|requested (?:about )?|resulted in |request (?:has |\()|too long: |token count \(|, but )(\d{3,8})",
+    re.IGNORECASE,
+)
+
+
+def mentions_overflow(error: bytes) -> bool:
+    return _OVERFLOW.search(error, 0, ERROR_BYTES_MAX) is not None
+
+
+def estimate(error: bytes, refused_bytes: int, reply_tokens: int) -> int:
+    """The size that should fit, by the numbers in a model's error. 0 if it has none.
+
+    Some servers count the reply among the requested tokens. The others would cut it short, so it gets its room in any case.
+    """
+    limit = _LIMIT.search(error, 0, ERROR_BYTES_MAX)
+    requested = _REQUESTED.search(error, 0, ERROR_BYTES_MAX)
+    if limit is None or requested is None or not TOKENS_MIN <= int(limit[1]) <= int(requested[1]):
+        return 0
+    room = int(limit[1]) - min(max(reply_tokens, TOKENS_MIN), int(limit[1]) // 2)
+    return int(refused_bytes * MARGIN * room / int(requested[1]))
+
+
+class ContextLimits:
+    """Learns how large a prompt each user's model accepts, so that recalled text never makes a request fail twice.
+
+    Sizes are bytes of text. The number of bytes per token depends on the language, so each user has their own limit.
+    """
+
+    def __init__(self) -> None:
+        self._limits: FIFOCache[tuple[str, str], tuple[int, float]] = FIFOCache(USERS_MAX)
+        """By user and model: the size, and when it was learned."""
+
+    def get(self, user: str, model: str, now: float) -> int | None:
+        size, learned_at = self._limits.get((user, model), (0, -float("inf")))
+        return size if now < learned_at + LIFETIME_S else None
+
+    def set(self, user: str, model: str, size: int, now: float) -> None:
+        self._limits[user, model] = size, now
 
 
 class ModelProxy(NamedTuple):
@@ -104,10 +157,10 @@ class ModelCaller:
         allowed = turn.request.max_tokens
         if not turn.quotes or output.metadata.get("finish_reason") != "length" or output.token_count is None:
             return
-        if output.token_count < (CUT_SHORT_SHARE * allowed or context_limits.TOKENS_MIN):
+        if output.token_count < (CUT_SHORT_SHARE * allowed or TOKENS_MIN):
             sent_bytes = _own_bytes(turn) + _block_bytes(turn)
-            missing_bytes = ((allowed or 2 * context_limits.TOKENS_MIN) - output.token_count) * prompt.BYTES_PER_TOKEN
-            limit_bytes = int(max(sent_bytes - missing_bytes, sent_bytes // 2) * context_limits.MARGIN)
+            missing_bytes = ((allowed or 2 * TOKENS_MIN) - output.token_count) * prompt.BYTES_PER_TOKEN
+            limit_bytes = int(max(sent_bytes - missing_bytes, sent_bytes // 2) * MARGIN)
             self._limits.set(turn.caller.user, turn.character.model, limit_bytes, time.monotonic())
 
 
@@ -130,12 +183,12 @@ class _Attempt:
 
     def adjust(self, status: int, error: bytes) -> bool:
         """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
-        if status == 200 and _ERROR_FIRST.match(error) and context_limits.mentions_overflow(error):
+        if status == 200 and _ERROR_FIRST.match(error) and mentions_overflow(error):
             status = 400
         if status in _INVALID and self._is_about_user_field(error):
             self.refuses_user = True
             return True
-        is_overflow = status == 413 or context_limits.mentions_overflow(error)
+        is_overflow = status == 413 or mentions_overflow(error)
         may_be_about_block = status in _INVALID or (status >= 500 and is_overflow)
         if not may_be_about_block or not self.turn.quotes:
             return False
@@ -154,8 +207,8 @@ class _Attempt:
         own_bytes = _own_bytes(turn)
         if self.limit_bytes is not None:
             turn.quote(0)
-            self.limit_bytes = int(own_bytes * context_limits.MARGIN)
+            self.limit_bytes = int(own_bytes * MARGIN)
             return
-        estimated_bytes = context_limits.estimate(error, own_bytes + block_bytes, turn.request.max_tokens)
-        self.limit_bytes = estimated_bytes or int(own_bytes * context_limits.MARGIN)
+        estimated_bytes = estimate(error, own_bytes + block_bytes, turn.request.max_tokens)
+        self.limit_bytes = estimated_bytes or int(own_bytes * MARGIN)
         turn.quote(_room_within(turn, self.limit_bytes, block_bytes))

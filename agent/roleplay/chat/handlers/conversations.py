@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -11,31 +12,34 @@ from msgspec.json import Decoder
 from msgspec.structs import replace
 
 from agent.documents.crdt.editor import EditError, Editor
-from agent.documents.crdt.entries import Entry
+from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.crdt.partial import Selection
-from agent.documents.interface.jobs import Need, Replica
+from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner
-from agent.documents.interface.service import Versioned
+from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
 from agent.documents.keys import DocumentKey, check_name
 from agent.roleplay.chat.conversations import conversation_model as conversation
-from agent.roleplay.chat.conversations import history, importing, redaction
+from agent.roleplay.chat.conversations import history, importing, recency, redaction
 from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.deletion_fence import edit_unless_deleted, is_from_user
 from agent.roleplay.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.roleplay.chat.conversations.pruning import Pruner
-from agent.roleplay.chat.handlers.follow_ups import FollowUps
 from agent.roleplay.chat.handlers.writes import ConversationWrite, MessageAddition
+from agent.roleplay.chat.indexes import message_index
 from agent.roleplay.chat.indexes.message_cache import MessageCache
+from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, model
 from agent.roleplay.chat.personas.erasure_fence import ErasureFence
 from agent.roleplay.chat.personas.layout import ChatRequests
+from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import check_owner, new_id, persona_name, required_id
 from agent.roleplay.chat.personas.routing import user_in
 from agent.roleplay.chat.replies.live import Replies, ReplyKey
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
+from agent.runtime.task_set import TaskSet
 
 _NEW_MESSAGE: Final = Decoder(model.NewMessage)
 _MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
@@ -44,6 +48,58 @@ _IMPORT: Final = Decoder(model.MessageImport)
 _LAST_SEQUENCE: Final = 2**62
 INLINE_PAGE_MAX: Final = 256
 """A longer page is rendered on the storage thread, even if its chat is in memory."""
+
+
+class FollowUps:
+    """Starts the work that a change to a conversation has left for later, because it takes many jobs of the storage thread.
+
+    Runs the work that `PersonaIndex` has queued during a commit.
+    """
+
+    def __init__(self, service: DocumentService, pruner: Pruner) -> None:
+        self._service = service
+        self._pruner = pruner
+        self._tasks = TaskSet()
+        self._ranking: set[DocumentKey] = set()
+        self._checking: set[DocumentKey] = set()
+        self._unchecked: set[DocumentKey] = set()
+
+    def on_commit(self, changed: Changed | None, before: State) -> None:
+        index = self._service.index_of(COLLECTION)
+        if not isinstance(index, PersonaIndex):
+            return
+        while index.awaiting_rank:
+            key = index.awaiting_rank.popleft()
+            if key not in self._ranking:
+                self._ranking.add(key)
+                self._tasks.start(self._rank(key))
+        while index.awaiting_check:
+            key = index.awaiting_check.popleft()
+            self._unchecked.add(key)
+            if key not in self._checking:
+                self._checking.add(key)
+                self._tasks.start(self._check_index(key))
+        while index.deleted_elsewhere:
+            self._tasks.start(self._pruner.prune_concurrent(*index.deleted_elsewhere.popleft()))
+
+    async def _check_index(self, key: DocumentKey) -> None:
+        """If it fails, the next search does the same."""
+        while key in self._unchecked:
+            self._unchecked.remove(key)
+            after: EntryId | None = ("", 0, 0)
+            with suppress(ApiError, NotOwnerError):
+                while after is not None:
+                    check = partial(message_index.check_next, key=key, after=after)
+                    after = await self._service.on_replica(key.partition, check, Phase.WRITE)
+        self._checking.remove(key)
+
+    async def _rank(self, key: DocumentKey) -> None:
+        """If it fails, the conversation keeps the rank of its last change."""
+        with suppress(ApiError, NotOwnerError):
+            try:
+                await self._service.on_replica(key.partition, partial(recency.rank, key=key), Phase.WRITE, Need(key, Selection()))
+            finally:
+                self._ranking.discard(key)
 
 
 def conversation_key(requests: ChatRequests, call: Call, name: str = "") -> DocumentKey:

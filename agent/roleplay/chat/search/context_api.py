@@ -1,8 +1,9 @@
 """Gathers what a persona knows that bears on a user's message: lore, memories, and passages of that user's chats with it."""
 
 import asyncio
+import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -10,6 +11,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
 
+from agent.documents.crdt.entries import EntryId
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.routes import Response
 from agent.documents.interface.service import Versioned
@@ -17,7 +19,9 @@ from agent.documents.interface.subjects import guard_of
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.chat import time_zones
+from agent.roleplay.chat.indexes.packed_chat import UnpackedBlocks
 from agent.roleplay.chat.indexes.scopes import Scope
+from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
@@ -28,10 +32,10 @@ from agent.roleplay.chat.personas.stories import ReachOf, default_reach
 from agent.roleplay.chat.scoring.meaning import Meaning
 from agent.roleplay.chat.scoring.periods import period_in
 from agent.roleplay.chat.scoring.topics import Topic, topics_of
-from agent.roleplay.chat.search.passage_reader import PassageReader, shortened
+from agent.roleplay.chat.search.message_search import MessageSearch
 from agent.roleplay.chat.search.searches import Searches
 from agent.roleplay.chat.search.word_cache import LOADING_WAIT_S
-from agent.roleplay.chat.words import terms_of
+from agent.roleplay.chat.words import plain_words, terms_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
@@ -39,6 +43,7 @@ if TYPE_CHECKING:
     from agent.roleplay.chat.scoring.vectors import VectorSet
     from agent.roleplay.chat.search.corpus import Corpus
     from agent.roleplay.chat.search.later_mentions import Statement
+    from agent.roleplay.chat.search.postings import Hit
 
 MEMORY_BYTES: Final = 80
 """The size of a short memory, which determines how many are recalled."""
@@ -46,6 +51,83 @@ BACKGROUND_SHARE: Final = 0.25
 """Of the passages' budget: the most that goes to messages which match no word of the query."""
 INLINE_LENGTH_MAX: Final = 1000
 _QUERY: Final = Decoder(ContextQuery)
+QUOTE_BYTES_MAX: Final = 1000
+SEARCHED_LENGTH_MAX: Final = 65_536
+_SENTENCE: Final = re.compile(r"[^.!?\n。]{1,200}\w{0,20}[.!?\n。]*")
+
+
+def _take(candidates: Iterator[tuple[Hit, int]], room: int) -> list[Hit]:
+    hits = []
+    while room > 0 and (candidate := next(candidates, None)):
+        hit, size = candidate
+        hits.append(hit)
+        room -= min(size, QUOTE_BYTES_MAX)
+    return hits
+
+
+class PassageReader:
+    """Reads the messages that a search has chosen for a prompt, and shortens long ones to the part that the query is about.
+
+    Serves one request, and reads each message once.
+    """
+
+    def __init__(self, search: MessageSearch) -> None:
+        self._search = search
+        self._unpacked: UnpackedBlocks = {}
+        self._passages: dict[tuple[DocumentKey, EntryId], Passage | None] = {}
+
+    async def read(self, hits: list[Hit]) -> list[Passage]:
+        """Those that a prompt may quote, in the same order."""
+        unread = [hit for hit in hits if (hit.key, hit.entry) not in self._passages]
+        self._passages |= {(hit.key, hit.entry): None for hit in unread}
+        for hit, shown in await self._search.read_shown(unread, self._unpacked):
+            conversation = ids.conversation_name(hit.key)
+            self._passages[hit.key, hit.entry] = passage_of(conversation, shown.versions, on_other_branch=shown.on_other_branch)
+        return [passage for hit in hits if (passage := self._passages[hit.key, hit.entry]) is not None]
+
+    async def fill(self, candidates: Iterator[tuple[Hit, int]], budget_bytes: int) -> list[Passage]:
+        """Reads on while repeated texts and abandoned branches leave much of the budget unused."""
+        by_text: dict[str, Passage] = {}
+        room = budget_bytes
+        while room > budget_bytes // 8 and (hits := _take(candidates, room)):
+            for passage in await self.read(hits):
+                if passage.content not in by_text:
+                    by_text[passage.content] = passage
+                    room -= min(len(passage.content.encode()), QUOTE_BYTES_MAX)
+        return list(by_text.values())
+
+
+async def shortened[Quoted: (Fact, Passage)](quotes: list[Quoted], topics: list[Topic], budget_bytes: int) -> list[Quoted]:
+    """As many as fill the budget."""
+    bytes_max = min(QUOTE_BYTES_MAX, budget_bytes // 2)
+    if any(len(quote.content) > bytes_max for quote in quotes):
+        return await asyncio.to_thread(_excerpts, quotes, topics, bytes_max, budget_bytes)
+    return _excerpts(quotes, topics, bytes_max, budget_bytes)
+
+
+def _excerpts[Quoted: (Fact, Passage)](quotes: list[Quoted], topics: list[Topic], bytes_max: int, room: int) -> list[Quoted]:
+    kept = []
+    for quote in quotes:
+        if room > 0:
+            is_short = len(quote.content.encode()) <= bytes_max
+            kept.append(quote if is_short else replace(quote, content=_excerpt(quote.content, topics, bytes_max)))
+            room -= len(kept[-1].content.encode())
+    return kept
+
+
+def _excerpt(text: str, topics: list[Topic], bytes_max: int) -> str:
+    """It starts at the sentence with most words of the first topic, then of the next, or a little earlier."""
+    wanted = [{word.root for word in topic.words} for topic in topics]
+
+    def matches(sentence: re.Match[str]) -> list[int]:
+        roots = {word.root for word in plain_words(sentence[0])}
+        return [len(roots & one) for one in wanted]
+
+    sentences = list(_SENTENCE.finditer(text, 0, SEARCHED_LENGTH_MAX))
+    best = max(sentences, key=matches).start() if sentences else 0
+    start = next((one.start() for one in sentences if one.start() >= best - bytes_max // 8), 0)
+    kept = text[start : start + bytes_max].encode()[:bytes_max].decode(errors="ignore")
+    return ("…" if start else "") + kept.strip() + ("…" if start + len(kept) < len(text) else "")
 
 
 class ChatsQuery(Struct, frozen=True, array_like=True):

@@ -1,6 +1,8 @@
 """Turns the differences between a transcript and the stored messages before its end into changes."""
 
+import re
 from collections.abc import Collection
+from enum import Enum, auto
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -11,14 +13,12 @@ from agent.roleplay.chat.conversations import branches, forgetting
 from agent.roleplay.chat.conversations.payloads import text_of
 from agent.roleplay.chat.personas.model import Payload
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.transcripts import matching, omissions, revisions, scaffolding
+from agent.roleplay.chat.transcripts import matching, scaffolding
 from agent.roleplay.chat.transcripts.concurrent_turns import overtaken_messages
 from agent.roleplay.chat.transcripts.continuation import BEFORE_START, Continuation
 from agent.roleplay.chat.transcripts.matching import Match
-from agent.roleplay.chat.transcripts.messages import USER, KeptMessage, SentMessage, latest_notes
-from agent.roleplay.chat.transcripts.omissions import Stretch
-from agent.roleplay.chat.transcripts.revisions import Revision
-from agent.roleplay.chat.transcripts.wording import DISTINCTIVE_LETTERS, key_of, line_key
+from agent.roleplay.chat.transcripts.messages import ASSISTANT, USER, KeptMessage, SentMessage, latest_notes
+from agent.roleplay.chat.transcripts.wording import DISTINCTIVE_LETTERS, LABEL, Wording, key_of, line_key, without_label
 
 SHOWN_SHARE: Final = 0.8
 """A message need not be recalled if the prompt has this much of it."""
@@ -26,6 +26,130 @@ QUOTED_LENGTH: Final = 200
 """A message is looked for in the rest of the prompt by this much of its start."""
 CUT_NEIGHBOURS_MAX: Final = 4
 """How many of the latest replies show whether the client cuts them all."""
+DELETED_MESSAGES_MAX: Final = 12
+"""A longer stretch that goes at once is taken to have been summarized or hidden."""
+DELETED_START_MAX: Final = 4
+"""The same for one at the start of a chat, which is where users hide messages to save tokens."""
+TRIMMED: Final = 0
+
+
+# Decides whether the user has deleted the messages that a transcript leaves out in its middle, or the client has dropped them. A user
+# deletes a few messages once. A client that trims leaves out more with each turn, starts at the beginning, or sends a summary.
+SUMMARY_SHARE: Final = 0.6
+"""An older reply that is rewritten to less than this share of its length may be the client's summary."""
+OWN_WORDS_SHARE: Final = 0.7
+"""A paragraph with fewer of its words from the stored message has been added to it."""
+_LAST_SENTENCE_END: Final = re.compile(r".*[.!?…。！？]", re.DOTALL)
+
+
+class Revision(Enum):
+    """Explains why a client's copy differs from the stored message: the client has shortened or wrapped it, or the user has edited it."""
+
+    NONE = auto()
+    """The client has labelled or trimmed the message, which stays as it is."""
+    CUT = auto()
+    """A reply has lost finished sentences at its end, which trimming would have left."""
+    SHORTENING = auto()
+    """A reply has become a summary, or has lost text in its middle. That is the client's work, unless the other replies are whole."""
+    ADDITION = auto()
+    """A paragraph has been added: the client's note if the next request lacks it, and otherwise the user's edit."""
+    REMOVAL = auto()
+    """The user's message has lost some of its text."""
+    EDIT = auto()
+
+
+def classify(sent: SentMessage, kept: KeptMessage, *, is_recent: bool) -> Revision:
+    """Clients do not summarize the `is_recent` reply, which is the last."""
+    if kept.shows(sent):
+        return Revision.NONE
+    if sent.identity.tool_calls not in ((), kept.identity.tool_calls):
+        return Revision.EDIT
+    core = _without_added_paragraphs(sent.wording, kept.wording)
+    has_addition = core is not sent.wording
+    if core.letters == kept.wording.letters:
+        labels = {label[1] for label in map(LABEL.match, (core.text, kept.text)) if label}
+        if len(labels) > 1:  # such as "Monday: " and "Friday: "
+            return Revision.EDIT
+        is_wrapped = without_label(kept.text) in sent.text
+        is_reformatted = sent.role == ASSISTANT and core.words == kept.wording.words
+        unchanged = Revision.NONE if is_wrapped or is_reformatted else Revision.EDIT
+        return Revision.ADDITION if has_addition else unchanged
+    is_excerpt = core.is_excerpt_of(kept.wording)
+    if sent.role != ASSISTANT:
+        return Revision.REMOVAL if is_excerpt and not has_addition else Revision.EDIT
+    is_summary = not is_recent and len(sent.wording.letters) < SUMMARY_SHARE * len(kept.wording.letters)
+    if core.letters in kept.wording.letters and (is_summary or not has_addition):
+        return Revision.CUT if not has_addition and _lacks_last_sentence(core, kept.wording) else Revision.NONE
+    if is_summary or (is_excerpt and not has_addition):
+        return Revision.SHORTENING
+    return Revision.ADDITION if is_excerpt else Revision.EDIT
+
+
+def _lacks_last_sentence(sent: Wording, kept: Wording) -> bool:
+    """Whether the copy ends with a whole sentence before the last finished one. A client's length limit cuts anywhere."""
+    finished = _LAST_SENTENCE_END.match(kept.text)
+    if finished is None or not sent.sentences or sent.sentences[-1] not in kept.sentence_set:
+        return False
+    end = kept.letters.rindex(sent.letters) + len(sent.letters)
+    return end < len(Wording(finished[0]).letters)
+
+
+def _without_added_paragraphs(sent: Wording, kept: Wording) -> Wording:
+    """`sent` itself if it has no added paragraphs, or nothing else."""
+    paragraphs = [paragraph for paragraph in sent.text.split("\n\n") if paragraph.strip()]
+    if len(paragraphs) < 2:
+        return sent
+    own = [paragraph for paragraph in paragraphs if not _is_added(Wording(paragraph), kept)]
+    return Wording("\n\n".join(own)) if 0 < len(own) < len(paragraphs) else sent
+
+
+def _is_added(paragraph: Wording, kept: Wording) -> bool:
+    if not paragraph.words or paragraph.share_of_words_in(kept) >= OWN_WORDS_SHARE:
+        return False
+    return not (kept.sentences and kept.sentences[-1] in paragraph.sentences)  # a reply that has been continued
+
+
+class Stretch(NamedTuple):
+    """Neighbouring messages that the transcript lacks. If they have one role, those of the other may stand between them."""
+
+    messages: list[KeptMessage]
+    follows_speech: bool
+    """The transcript has an earlier message of the user, so the client has not simply dropped the oldest ones."""
+    has_substitute: bool
+    """Something else stands in their place, which may be a summary."""
+
+
+class Verdict(NamedTuple):
+    deleted: list[KeptMessage]
+    suspected: list[KeptMessage]
+    """Those that count as deleted unless the stretch grows with the next turn."""
+    restored: list[KeptMessage]
+    """Those that were taken for deleted before the stretch grew."""
+    notes: dict[str, int]
+    """For `ClientNotes.omitted`."""
+
+
+def judge(stretches: list[Stretch], previous: dict[str, int]) -> Verdict:
+    """`previous` has the notes of the previous turn."""
+    verdict = Verdict([], [], [], {})
+    for stretch in stretches:
+        name = stretch.messages[0].message.id
+        length = len(stretch.messages)
+        visible = [kept for kept in stretch.messages if not kept.is_set_aside]
+        earlier_length = previous.get(name)
+        if earlier_length is not None and earlier_length < length:
+            verdict.restored.extend(kept for kept in stretch.messages[:earlier_length] if kept.is_deleted)
+            verdict.notes[name] = TRIMMED
+        elif len(visible) > (DELETED_MESSAGES_MAX if stretch.follows_speech else DELETED_START_MAX):
+            verdict.notes[name] = TRIMMED
+        elif visible and not stretch.has_substitute:
+            if stretch.follows_speech or earlier_length == length:
+                verdict.deleted.extend(visible)
+            else:
+                verdict.suspected.extend(visible)
+            if earlier_length is None:
+                verdict.notes[name] = length
+    return verdict
 
 
 class Switch(NamedTuple):
@@ -96,8 +220,8 @@ class Differences:
         replaced = latest_notes(self._place.abandoned[:1]).omitted
         previous = self._place.previous.omitted
         if len(self._place.abandoned) > 1:  # the user has gone back, so the notes are not those of the previous request
-            previous = {name: length for name, length in previous.items() if length == omissions.TRIMMED}
-        verdict = omissions.judge(stretches, previous)
+            previous = {name: length for name, length in previous.items() if length == TRIMMED}
+        verdict = judge(stretches, previous)
         self.withheld += verdict.deleted + verdict.suspected
         if self._place.newest == len(self._messages):  # without a new message, a client's window need not have moved
             self.omitted = replaced | previous
@@ -159,7 +283,7 @@ class Differences:
     def _resembling(self, indexes: list[int], places: list[int]) -> list[tuple[int, int]]:
         """Pairs corrected messages in a gap that also has a note or a deletion."""
         pairs: list[tuple[int, int]] = []
-        if len(indexes) > omissions.DELETED_MESSAGES_MAX:
+        if len(indexes) > DELETED_MESSAGES_MAX:
             return pairs
         for index in indexes:
             sent = self._messages[index]
@@ -198,7 +322,7 @@ class Differences:
         if (is_marked and kept.shows(sent)) or (was_narrowed and not sent.original):
             self._follow_copy(sent, kept)
             return
-        revision = revisions.classify(sent, kept, is_recent=index >= self._place.newest - 1)
+        revision = classify(sent, kept, is_recent=index >= self._place.newest - 1)
         if revision is Revision.NONE or (revision is Revision.SHORTENING and not self._is_users_shortening(index, place)):
             return
         if revision is Revision.CUT and not self._is_users_cut(index, place):
@@ -256,7 +380,7 @@ class Differences:
         self.withheld.append(kept)
         for other in self._place.anchors[-CUT_NEIGHBOURS_MAX:]:
             stored = self._history[other.kept]
-            is_whole = revisions.classify(self._messages[other.sent], stored, is_recent=True) is Revision.NONE
+            is_whole = classify(self._messages[other.sent], stored, is_recent=True) is Revision.NONE
             if is_whole:
                 return True
         if is_newest:

@@ -3,29 +3,38 @@
 import asyncio
 import time
 from collections.abc import Callable
-from functools import partial
-from itertools import pairwise, takewhile
+from functools import cached_property, partial
+from itertools import groupby, pairwise, takewhile
 from typing import Final, NamedTuple
 
-from agent.roleplay.chat.conversations import forgetting, hidden_branches
+from agent.roleplay.chat.conversations import forgetting, hidden_branches, quoting
 from agent.roleplay.chat.conversations.hidden_branches import Selection
 from agent.roleplay.chat.conversations.recalled_branches import Transcripts
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.personas.context_model import ALIGNED_MESSAGES, Passage, SimilarChat
 from agent.roleplay.chat.personas.stories import story_of
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.transcripts import matching, scaffolding, side_calls
+from agent.roleplay.chat.transcripts import matching, removed_places, scaffolding, side_calls
 from agent.roleplay.chat.transcripts.alignment import Alignment
 from agent.roleplay.chat.transcripts.continuation import STRONG_SHARE, Continuation, is_from_other_device
 from agent.roleplay.chat.transcripts.differences import Rewrite
-from agent.roleplay.chat.transcripts.messages import NOTES, USER, KeptMessage, SentMessage, latest_notes, newest_start
+from agent.roleplay.chat.transcripts.messages import (
+    ASSISTANT,
+    NOTES,
+    USER,
+    Identity,
+    KeptMessage,
+    SentMessage,
+    deleted_traces_in,
+    latest_notes,
+    newest_start,
+    stored_sentences,
+)
 from agent.roleplay.chat.transcripts.prompts import Prompt
 from agent.roleplay.chat.transcripts.same_chat import is_same_chat
-from agent.roleplay.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key
+from agent.roleplay.chat.transcripts.wording import DISTINCTIVE_LETTERS, line_key, without_label
 from agent.roleplay.chat.turns.calls import PersonaCalls
-from agent.roleplay.chat.turns.exact_resend import ALIGNED_END, is_exact_resend
 from agent.roleplay.chat.turns.model import TurnRequest
-from agent.roleplay.chat.turns.removed_text import RemovedText, traces_in
 
 DEPTH_MARGIN: Final = 16
 DEPTH_MAX: Final = 2000
@@ -33,6 +42,118 @@ CURRENT_S: Final = 1800.0
 """For this long, a common line that is sent again belongs to the user's latest chat."""
 INLINE_LENGTH_MAX: Final = 256 * 1024
 """More text than this is compared on a thread."""
+ALIGNED_END: Final = 4
+_MARKS: Final = frozenset({quoting.KEY, forgetting.FORGOTTEN, forgetting.DELETED})
+
+
+def traces_in(history: list[KeptMessage]) -> list[forgetting.Trace]:
+    """Return the traces of the messages that must not return. One that the client deleted may."""
+    traces = []
+    for kept in history:
+        if not kept.is_deleted:
+            traces += kept.traces
+        traces += forgetting.held_by(kept.message, forgetting.DELETED)
+        traces += forgetting.held_by(kept.message, forgetting.EDITED)
+    return traces
+
+
+class RemovedText:
+    """Recognizes the forgotten and deleted messages among those that a request would store.
+
+    Compares a transcript with the traces in its `own` chat, and in the `originals` that it copies.
+    """
+
+    def __init__(self, place: Continuation, own: list[KeptMessage], originals: list[list[KeptMessage]]) -> None:
+        self._stored = own + [kept for history in originals for kept in history]
+        self.traces = traces_in(self._stored)
+        self._place = place
+        self._transcript = place.messages
+        self._originals = originals
+        self._common: dict[str, set[int]] = {}
+
+    def has(self, sent: SentMessage) -> bool:
+        """Tell whether a resent message is a removed one, an altered copy, or a piece of one."""
+        if not self.traces:
+            return False
+        if self.has_unchanged(sent):
+            return True
+        if not self._unmatched:
+            return False
+        if sent.identity in self._substitutes:
+            return True
+        if sent.role not in self._common:
+            self._common[sent.role] = stored_sentences(self._stored, sent.role)
+        return forgetting.is_copy(sent.text, self._unmatched, common=self._common[sent.role])
+
+    def has_unchanged(self, sent: SentMessage) -> bool:
+        texts = (sent.traced_text, without_label(sent.traced_text))
+        is_whole = any(forgetting.is_copy(text, self.traces, exactly=True) for text in texts)
+        return is_whole or sent.identity in self._pieces
+
+    def may_belong_to(self, messages: list[KeptMessage], sent: SentMessage) -> bool:
+        """Tell whether a message was forgotten among these, or was deleted, which leaves no place."""
+        traces = traces_in(messages) + deleted_traces_in(self._stored)
+        return forgetting.is_copy(sent.traced_text, traces, exactly=True)
+
+    @cached_property
+    def _unmatched(self) -> list[forgetting.Trace]:
+        """Return the traces without an exact copy in the transcript, which may have an altered one."""
+        resent = {fingerprint(sent.text) for sent in self._transcript}
+        return [trace for trace in self.traces if trace[0] not in resent]
+
+    @cached_property
+    def _substitutes(self) -> set[Identity]:
+        transcript = self._transcript
+        chats = [(self._place.history, self._place.matches)]
+        chats += [(one, removed_places.copies_in(transcript, one)) for one in self._originals]
+        missing = {trace[0] for trace in self._unmatched}
+        found: set[Identity] = set()
+        for history, matches in chats:
+            places = removed_places.RemovedPlaces(transcript, history, missing)
+            found.update(sent.identity for sent in places.substitutes(matches))
+        return found
+
+    @cached_property
+    def _pieces(self) -> set[Identity]:
+        """Find the pieces of removed replies that the client shows as several messages."""
+        removed: set[Identity] = set()
+        for role, run in groupby(self._transcript, key=lambda sent: sent.role):
+            pieces = [sent.identity for sent in run]
+            text = "".join(piece.text for piece in pieces)
+            if role == ASSISTANT and forgetting.is_copy(text, self.traces, exactly=True):
+                removed.update(pieces)
+        return removed
+
+
+def is_exact_resend(transcript: Prompt, stored: list[StoredMessage], user: str) -> bool:
+    """Recognize the usual request: an unchanged copy of the chat's end, and one new message.
+
+    Such a request changes no stored message, so only its last turns need to be aligned.
+    """
+    resent = transcript.messages[-1 - transcript.compared : -1]
+    if not 2 * ALIGNED_END <= len(resent) <= len(stored) or transcript.opening:
+        return False
+    if transcript.messages[-1].role != USER or not _is_settled(stored, user):
+        return False
+    for sent, message in zip(resent, stored[-len(resent) :], strict=True):
+        role = USER if message.author == user else ASSISTANT
+        if sent.role != role or sent.text.strip() != str(message.content).strip():
+            return False
+        if sent.original or sent.payload or message.payload:
+            return False
+    return True
+
+
+def _is_settled(stored: list[StoredMessage], user: str) -> bool:
+    """Tell whether nothing is set aside, and the previous request has left no question open."""
+    for message in stored:
+        for version in message.alternatives or (message,):
+            if version.metadata and not _MARKS.isdisjoint(version.metadata):
+                return False
+    last = KeptMessage(stored[-1], user)
+    notes = last.notes
+    has_doubts = notes.scaffolding or notes.removed or notes.unconfirmed or notes.omitted
+    return last.is_generated and not (has_doubts or notes.appended)
 
 
 class Chat(NamedTuple):

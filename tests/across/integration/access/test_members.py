@@ -18,7 +18,7 @@ from msgspec.msgpack import decode, encode
 
 from agent.access.audit import DENIALS_PER_S_MAX
 from agent.access.journal import records_about
-from agent.access.member_rules import RULES
+from agent.access.member_guard import RULES
 from agent.cli.main import main
 from agent.core.security import key_bytes
 from agent.documents.api.routes import ForwardedRequest

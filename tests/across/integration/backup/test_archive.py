@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from agent.backup import fencing
+from agent.backup import restore
 from agent.backup.archive import BackupError, Encoder, Kind, read_frames
 from agent.consensus.bootstrap import floor_now
 from agent.consensus.machine.commands import Put
@@ -42,12 +42,12 @@ def test_a_newer_format_is_named():
 
 def test_a_clock_behind_the_backup_is_refused():
     with pytest.raises(BackupError, match="correct the clock"):
-        fencing.advance(Machine(), time.time() + 3600)
+        restore.advance_state(Machine(), time.time() + 3600)
 
 
 def test_numbers_ahead_of_the_clock_still_advance():
     ahead = 2 * floor_now()
-    assert fencing.floor_after(time.time() - 10, ahead) > ahead + 99_000
+    assert restore.floor_after(time.time() - 10, ahead) > ahead + 99_000
 
 
 def test_shard_generations_advance_and_other_keys_stay():
@@ -56,7 +56,7 @@ def test_shard_generations_advance_and_other_keys_stay():
     machine.kv.on_put(Put(b"pilotfish/data/shards/maps/carts", encode(shard_map)))
     machine.kv.on_put(Put(b"game/data/shards/maps/forest", b"trees", ttl_ms=60_000))
     machine.kv.on_put(Put(b"pilotfish/documents/scenes/1", b"a lost version"))
-    fencing.advance(machine, time.time() - 1)
+    restore.advance_state(machine, time.time() - 1)
     values = {key: record.value for key, record in machine.kv.records.items()}
     restored = decode(values.pop(b"pilotfish/data/shards/maps/carts"))
     assert restored.version == restored.rows[0].generation > floor

@@ -2,7 +2,7 @@
 
 import time
 
-from agent.backup import fencing
+from agent.backup import restore
 from agent.consensus.hierarchy.core.part import regional_registry
 from agent.consensus.machine.commands import Put
 from agent.consensus.machine.machine import Machine
@@ -15,5 +15,5 @@ def test_a_restore_forgets_versions_but_keeps_the_scenes_home_and_retired_region
     kept = {HOME_KEY, retired_regions.PREFIX + b"us"}
     for key in (*kept, b"pilotfish/documents/players/7"):
         assert not machine.kv.on_put(Put(key, b"value")).error
-    fencing.advance(machine, time.time() - 60)
+    restore.advance_state(machine, time.time() - 60)
     assert set(machine.kv.records) == kept

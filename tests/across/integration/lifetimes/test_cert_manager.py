@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from agent.fleet.injector.certificates import IssuedCertificates
+from agent.fleet.injector.renewal import IssuedCertificates
 from tests.across.integration.lifetimes.test_credentials import has_expired
 from tests.harness.kubernetes.chart import rendered
 from tests.harness.kubernetes.injector import InjectorProcess

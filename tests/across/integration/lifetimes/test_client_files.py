@@ -12,7 +12,7 @@ from agent.documents.destinations.http import HttpClient
 from agent.documents.destinations.interfaces import ACCEPTED, Message
 from agent.documents.destinations.kafka import KafkaSink
 from agent.fleet.coordinator.config import CoordinatorStore
-from agent.fleet.coordinator.store.etcd_client import EtcdClient
+from agent.fleet.coordinator.store.etcd import EtcdClient
 from agent.fleet.kubernetes.client import Kubernetes
 from agent.proxy.otlp.exporter import Exporter, TracingConfig
 from agent.runtime.log import Logger

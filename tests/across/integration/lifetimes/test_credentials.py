@@ -12,7 +12,7 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from agent.fleet.coordinator.scaling.keda import METRIC
-from agent.fleet.injector.certificates import issue
+from agent.fleet.injector.renewal import issue
 from pilotfish import Sidecar
 from tests.fleet.integration.identity.test_issuer import workloads
 from tests.harness import access

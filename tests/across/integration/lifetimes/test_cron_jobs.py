@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from agent.backup import erasures
 from agent.cli.main import main
-from agent.fleet.injector.certificates import LIFETIME
+from agent.fleet.injector.renewal import LIFETIME
 from agent.fleet.kubernetes.client import Kubernetes
 from pilotfish import Sidecar
 from tests.across.integration.backup.test_chart import BACKUP, PRODUCTION

@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.access.lease_rules import require_lease
-from agent.access.member_rules import RULES, equivalent, on_document
+from agent.access.api_guard import require_lease
+from agent.access.member_guard import RULES, equivalent, on_document
 from agent.access.policy import Policy
 from agent.consensus.state.lease_owners import LeaseInfo
 from agent.core.access import RequiredGrant

@@ -10,11 +10,9 @@ from aiohttp import web
 from msgspec import json
 
 from agent.access.admin_guard import AdminGuard
-from agent.access.api_guard import ApiGuard
+from agent.access.api_guard import ApiGuard, leases_in, look_up
 from agent.access.audit import AuditLog
-from agent.access.lease_rules import leases_in, look_up
-from agent.access.member_guard import GrantGuard
-from agent.access.member_rules import on_document
+from agent.access.member_guard import GrantGuard, on_document
 from agent.access.policy import Policy
 from agent.access.system_guard import SystemGuard
 from agent.admin.openapi import all_routes

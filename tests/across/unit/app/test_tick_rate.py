@@ -1,6 +1,6 @@
 """The agent's tick slows down only after seconds without work."""
 
-from agent.app.tick_rate import IDLE_AFTER_S, TICK_S, TickRate
+from agent.app.agent import IDLE_AFTER_S, TICK_S, TickRate
 from agent.runtime.ticks import IDLE_TICK_S
 
 

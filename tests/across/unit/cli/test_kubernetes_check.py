@@ -15,10 +15,10 @@ from agent.cli.kubernetes_check.release import Release
 from agent.cli.kubernetes_check.scrapes import check_scrapes
 from agent.cli.kubernetes_check.services import check_services
 from agent.fleet.identity.authority import advance
-from agent.fleet.injector.certificates import issue
 from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
 from agent.fleet.injector.pod import PASS_ALL, inject
 from agent.fleet.injector.policy import Namespace
+from agent.fleet.injector.renewal import issue
 from tests.harness.command import pilotfish
 
 DAY_S = 86_400

@@ -16,8 +16,7 @@ from agent.cli.monitoring.alerts import chapters
 from agent.cli.monitoring.budget import LatencyObjective, Objective
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
 from agent.cli.monitoring.objectives import parse_objectives
-from agent.cli.monitoring.recorded import RECORDED
-from agent.cli.monitoring.rules import rules, timed
+from agent.cli.monitoring.rules import RECORDED, rules, timed
 from agent.framework.metrics import COUNTER, HISTOGRAM, INFO
 
 ROOT = Path(__file__).resolve().parents[4]

@@ -4,7 +4,7 @@ import pytest
 import uvloop
 
 from agent.fleet.coordinator.config import CoordinatorStore
-from agent.fleet.coordinator.store.etcd_client import EtcdClient, coded
+from agent.fleet.coordinator.store.etcd import EtcdClient, coded
 from agent.fleet.coordinator.store.interfaces import StoreUnavailable
 from tests.harness.coordinator.etcd import Etcd
 from tests.harness.programs import require_program

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from agent.fleet.coordinator import etcd_compaction
 from agent.fleet.coordinator.config import CoordinatorStore
-from agent.fleet.coordinator.scaling import evaluator, stored_statuses
+from agent.fleet.coordinator.scaling import evaluator
 from agent.fleet.coordinator.scaling.config import CoordinatorScaling
 from agent.fleet.coordinator.scaling.outputs import Actuator
 from agent.fleet.coordinator.scaling.policy import ScalingStatus
@@ -41,7 +41,7 @@ def test_unchanged_decisions_stay_fresh_without_rewrites_and_failing_ones_expire
         return {service: status.replicas for service, status in one.run(cache.standings()).items()}
 
     monkeypatch.setattr(evaluator, "GATHER_S", 0)
-    monkeypatch.setattr(stored_statuses, "HEARTBEAT_S", 0.05)
+    monkeypatch.setattr(evaluator, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(Actuator, "current", current)
     with Replicas(scaling=CoordinatorScaling(interval=0.05)) as one:
         put("web", 1)
@@ -58,7 +58,7 @@ def test_unchanged_decisions_stay_fresh_without_rewrites_and_failing_ones_expire
 
 @pytest.mark.parametrize(("at", "forecast", "holds"), [(60, 103, True), (60, 110, False), (60, None, False), (5, 110, True)])
 def test_forecast_is_rewritten_when_it_drifts(at, forecast, holds):
-    stored, status = stored_statuses.StoredStatuses(), ScalingStatus(at=0, current=1, replicas=1, predicted_load=100)
+    stored, status = evaluator.StoredStatuses(), ScalingStatus(at=0, current=1, replicas=1, predicted_load=100)
     stored.record("web", status)
     assert stored.confirm("web", replace(status, at=at, predicted_load=forecast)) == holds
 

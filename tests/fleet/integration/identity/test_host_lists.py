@@ -10,7 +10,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from agent.fleet.injector.certificates import issue
+from agent.fleet.injector.renewal import issue
 from tests.harness.postgres.server import PASSWORD, USER, PostgresServer
 from tests.harness.programs import require_program
 from tests.harness.proxy.sidecars import sidecars

@@ -14,7 +14,7 @@ from agent.cache.redis.config import TierConfig, TierTls
 from agent.cache.redis.connect import connect
 from agent.cli import coordinator_client, http_client
 from agent.fleet.coordinator.config import CoordinatorStore
-from agent.fleet.coordinator.store.etcd_client import EtcdClient
+from agent.fleet.coordinator.store.etcd import EtcdClient
 from agent.fleet.discovery.client import DiscoveryClient
 from agent.fleet.discovery.config import ServiceDiscovery
 from agent.fleet.insights.scrape import scrape
@@ -38,7 +38,7 @@ def openssl(arguments):
 @pytest.fixture(autouse=True)
 def plain_ca(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("agent.fleet.coordinator.store.etcd_client.CONNECT_S", 60)
+    monkeypatch.setattr("agent.fleet.coordinator.store.etcd.CONNECT_S", 60)
     openssl(f"{NEW_KEY} -subj /CN=ca -keyout ca.key -out ca.crt")
     extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
     openssl(f"{NEW_KEY} -subj /CN=server -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key {extensions}")

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from agent.fleet.injector.certificates import issue
+from agent.fleet.injector.renewal import issue
 from tests.fleet.integration.identity.test_pod import PORTS, meshed
 from tests.harness.kubernetes.pod import NODE, NODE_6, POD, POD_6
 from tests.harness.net.namespace import run

@@ -10,8 +10,7 @@ import jsonpatch  # type: ignore[import-untyped]
 import pytest
 from aiohttp import web
 
-from agent.fleet.injector.certificates import IssuedCertificates, is_good, issue
-from agent.fleet.injector.renewal import renew
+from agent.fleet.injector.renewal import IssuedCertificates, is_good, issue, renew
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
 from tests.harness.command import pilotfish
 from tests.harness.state.sidecar import LoopThread

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from agent.fleet.injector.constants import REDIRECT_RULES
+from agent.fleet.injector.node.daemon import NotRedirected, add_rules
 from agent.fleet.injector.node.gate import is_redirected
-from agent.fleet.injector.node.namespaces import NotRedirected, add_rules
 from agent.fleet.injector.refusal_rules import REFUSAL_TABLE
 from tests.harness.agent import ROOT
 from tests.harness.net.namespace import own_network

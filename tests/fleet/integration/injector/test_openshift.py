@@ -5,7 +5,7 @@ import json
 import pytest
 from aiohttp import web
 
-from agent.fleet.injector.openshift import UID_RANGE, last_uid
+from agent.fleet.injector.server import UID_RANGE, last_uid
 from tests.fleet.unit.injector.test_pod import agent_of, pod
 from tests.harness.kubernetes.injector import InjectorProcess, applied
 from tests.harness.kubernetes.watch_api import WatchApi

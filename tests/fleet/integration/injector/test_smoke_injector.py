@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from agent.fleet.injector.certificates import issue
+from agent.fleet.injector.renewal import issue
 from tests.harness.command import pilotfish
 from tests.harness.kubernetes.injector import SERVICE, InjectorProcess, applied
 from tests.harness.kubernetes.validation import problems

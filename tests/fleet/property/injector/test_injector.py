@@ -9,9 +9,8 @@ from hypothesis import strategies as st
 
 from agent.fleet.injector.annotations import FIELDS, BadPod
 from agent.fleet.injector.config import InjectorConfig
-from agent.fleet.injector.patch import patch
 from agent.fleet.injector.pod import inject
-from agent.fleet.injector.review import answer
+from agent.fleet.injector.review import answer, patch
 from tests.harness.budget import examples
 from tests.harness.kubernetes.validation import VERSIONS, problems
 

@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from agent.fleet.control.core.sections import ServiceReport
-from agent.fleet.coordinator.anomaly.advice import advise
 from agent.fleet.coordinator.anomaly.detector import Detector, alarms
 from agent.fleet.coordinator.anomaly.incidents import Analyzer, Change
 from agent.fleet.coordinator.anomaly.monitor import Monitor
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Observation, Sizing
+from agent.fleet.coordinator.anomaly.view import advise
 from tests.harness.call_graph import Fleet
 
 

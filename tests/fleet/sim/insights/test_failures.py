@@ -8,9 +8,17 @@ from msgspec.structs import replace
 from agent.consensus.replica.log import Members
 from agent.core.models.forest import Forest
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Prediction, SignalHistory
-from agent.fleet.coordinator.failure.budget import Recovery, Replica, RetirementReport, member_report, objection, quorum_objection, shortage
+from agent.fleet.coordinator.failure.budget import (
+    Recovery,
+    Replica,
+    RetirementReport,
+    member_report,
+    next_baseline,
+    objection,
+    quorum_objection,
+    shortage,
+)
 from agent.fleet.coordinator.failure.config import RecoveryConfig
-from agent.fleet.coordinator.failure.memory import next_baseline
 from agent.fleet.coordinator.failure.retry_storm import StormDetector
 from agent.fleet.coordinator.failure.trend import FAILURE_MODEL, LEAD, Predictor
 from agent.fleet.insights.predictions import Predictions

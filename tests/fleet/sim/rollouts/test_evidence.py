@@ -7,7 +7,7 @@ import pytest
 
 from agent.fleet.control.core.sections import ServiceReport
 from agent.fleet.coordinator.rollouts.core.counts import Meter, Window, slow_bucket, totals
-from agent.fleet.coordinator.rollouts.core.evidence import Evidence
+from agent.fleet.coordinator.rollouts.core.signals import Evidence
 
 ALPHA = 0.01
 

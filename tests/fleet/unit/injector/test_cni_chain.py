@@ -5,8 +5,7 @@ import subprocess
 
 import pytest
 
-from agent.fleet.injector.node.chain import ENTRY, PLUGIN, CannotChain, install, uninstall
-from agent.fleet.injector.node.chainer import FIRST_CALL_S, Chainer
+from agent.fleet.injector.node.chainer import ENTRY, FIRST_CALL_S, PLUGIN, CannotChain, Chainer, add_to_chain, remove_from_chain
 from agent.runtime.log import Logger
 
 NETWORK = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "mtu": 1400}]}
@@ -14,7 +13,7 @@ NETWORK = {"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge",
 
 @pytest.fixture
 def node(tmp_path):
-    """The arguments of `install`."""
+    """The arguments of `add_to_chain`."""
     for name in ("bin", "conf"):
         (tmp_path / name).mkdir()
     (tmp_path / "bin" / "bridge").touch()
@@ -28,11 +27,11 @@ def test_the_first_list_gets_one_entry_until_uninstalled(node):
     unused.write_text(json.dumps(NETWORK))
     for _ in range(2):  # the network plugin rewrites its file
         used.write_text(json.dumps(NETWORK))
-        assert [install(*node), install(*node)] == [True, False]
+        assert [add_to_chain(*node), add_to_chain(*node)] == [True, False]
         assert json.loads(used.read_text())["plugins"] == [*NETWORK["plugins"], ENTRY]
     assert json.loads(unused.read_text()) == NETWORK
     used = used.rename(conf_dir / "10-pods.conflist.bak")  # another plugin may set it aside, and restore it later
-    uninstall(conf_dir)
+    remove_from_chain(conf_dir)
     assert json.loads(used.read_text()) == NETWORK
     assert (bin_dir / PLUGIN).read_text() == "code"
 
@@ -42,8 +41,8 @@ def test_a_configuration_that_cannot_be_extended_safely_is_left_alone(node, text
     path = node[2] / "10-pods.conflist"
     path.write_text(text)
     with pytest.raises(CannotChain):
-        install(*node)
-    uninstall(node[2])
+        add_to_chain(*node)
+    remove_from_chain(node[2])
     assert path.read_text() == text
 
 
@@ -53,10 +52,10 @@ def test_on_k3s_only_the_folder_that_the_runtime_searches_is_accepted(node):
     (bin_dir / "bridge").rename(bin_dir / "cni")
     (bin_dir / "bridge").symlink_to("cni")
     with pytest.raises(CannotChain, match="data/cni"):
-        install(*node)
+        add_to_chain(*node)
     (bin_dir / "bridge").unlink()
     (bin_dir / "bridge").symlink_to(bin_dir.parent / "not-mounted" / "cni")
-    assert install(*node)
+    assert add_to_chain(*node)
 
 
 @pytest.mark.parametrize("runtime_finds_it", [True, False])

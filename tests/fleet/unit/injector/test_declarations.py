@@ -6,9 +6,9 @@ import pytest
 from agent.fleet.coordinator.annotations import rollout_plan, scaling_policy
 from agent.fleet.discovery.own_services import OwnServices
 from agent.fleet.injector.config import InjectorConfig
-from agent.fleet.injector.discovery.bypass import pod_problem
 from agent.fleet.injector.discovery.catalog import Catalog
 from agent.fleet.injector.discovery.objects import EndpointSlice, Service
+from agent.fleet.injector.discovery.status import pod_problem
 from agent.fleet.injector.pod import inject
 
 SHARDED = {"shard-key": "header:X-Room, path:/rooms/{key}", "shard-mode": "exclusive"}

@@ -9,7 +9,7 @@ from agent.fleet.coordinator.anomaly.incidents import Change
 from agent.fleet.coordinator.anomaly.observations import InsightsReport, Prediction, SignalHistory
 from agent.fleet.coordinator.failure.budget import Replica
 from agent.fleet.coordinator.failure.evidence import Evidence, missing_evidence
-from agent.fleet.coordinator.insights.stored_evidence import StoredEvidence
+from agent.fleet.coordinator.insights.recovery import StoredEvidence
 from agent.fleet.coordinator.store.memory import MemoryStore
 from tests.fleet.sim.insights.test_failures import past
 from tests.harness.call_graph import Fleet

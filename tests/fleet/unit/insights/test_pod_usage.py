@@ -10,8 +10,8 @@ from agent.fleet.coordinator.failure.pod_usage import PodUsage
 from agent.fleet.coordinator.insights import pod_limits
 from agent.fleet.coordinator.scaling.pod_metrics import MeasuredPod
 from agent.fleet.coordinator.workloads.pod import Pod
-from agent.fleet.insights import pod_source
-from agent.fleet.insights.pod_source import PodSource
+from agent.fleet.insights import sampler
+from agent.fleet.insights.sampler import PodSource
 from tests.harness.kubernetes.pod_objects import MIB, pod_metrics, running_pod
 
 
@@ -83,6 +83,6 @@ def test_old_values_expire(monkeypatch):
     source = PodSource(is_expected=True)
     source.receive({"usage": '{"values": {"memory": 1}}'})
     assert asyncio.run(source.read()) == {"memory": 1}
-    monkeypatch.setattr(pod_source, "STALE_S", -1)
+    monkeypatch.setattr(sampler, "STALE_S", -1)
     with pytest.raises(LookupError, match="no coordinator"):
         asyncio.run(source.read())

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from agent.fleet.coordinator.anomaly.incidents import RESOLVED_MAX, Analyzer, Change
-from agent.fleet.coordinator.insights.stored_incidents import PREFIX, StoredIncidents
+from agent.fleet.coordinator.insights.analysis import PREFIX, StoredIncidents
 from agent.fleet.coordinator.store.interfaces import StoreUnavailable
 from agent.fleet.coordinator.store.memory import MemoryStore
 from agent.runtime.log import Logger

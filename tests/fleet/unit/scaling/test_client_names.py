@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 import yaml
 
-from agent.fleet.coordinator.scaling.client_names import allowed_names
 from agent.fleet.coordinator.scaling.config import ExternalMetrics, ScalingTls
+from agent.fleet.coordinator.scaling.external import allowed_names
 from agent.fleet.injector.renewal import API_SERVICES, renew
 from tests.harness.kubernetes.chart import rendered
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from agent.fleet.coordinator.scaling.core.engine import Stabilizer
 from agent.fleet.coordinator.scaling.core.policy import HPA_BEHAVIOR, Behavior, Rules, Step, Target
-from agent.fleet.coordinator.scaling.core.stabilization import Stabilizer
 from agent.fleet.coordinator.scaling.core.targets import Reading, want
 
 

@@ -13,7 +13,7 @@ import httpx
 import jwt
 import pytest
 
-from agent.roleplay.browser.limits import IN_FLIGHT_MAX
+from agent.roleplay.browser.gateway import IN_FLIGHT_MAX
 from agent.roleplay.browser.routes import open_routes
 from agent.roleplay.chat.handlers.personas import FORGET_BATCH
 from pilotfish import AccessDenied, Credentials, InvalidRequest, Sidecar, TooLarge

@@ -15,7 +15,7 @@ from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.uri import parse_uri
 
-from agent.roleplay.browser.limits import IN_FLIGHT_MAX
+from agent.roleplay.browser.gateway import IN_FLIGHT_MAX
 from agent.runtime.api.live import RECONNECTS_PER_S
 from pilotfish import AsyncSidecar, Sidecar
 from tests.harness.agent import AgentProcess

@@ -32,7 +32,7 @@ from agent.roleplay.chat.handlers.personas import PersonaApi
 from agent.roleplay.chat.handlers.user_chats import UserChatApi
 from agent.roleplay.chat.indexes import memory_cache, memory_model, message_index
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
-from agent.roleplay.chat.memories import memory_scans
+from agent.roleplay.chat.memories import recall as recall_module
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories
 from agent.roleplay.chat.personas.layout import ChatRequests
@@ -265,7 +265,7 @@ def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
     monkeypatch.setattr(memory_cache, "CHANGES_MAX", 7)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "oak"]
     reads = []
-    read_pages = memory_scans._pages
+    read_pages = recall_module._pages
 
     def count_pages(*arguments):
         for page in read_pages(*arguments):
@@ -292,7 +292,7 @@ def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
                     patch.setattr(memory_cache.MemoryCache, "__contains__", lambda *_: False)
                     stored = await recall(**query)
                 with monkeypatch.context() as patch:
-                    patch.setattr(memory_scans, "_pages", count_pages)
+                    patch.setattr(recall_module, "_pages", count_pages)
                     assert await recall(**query) == stored
 
     asyncio.run(scenario())

@@ -8,8 +8,7 @@ import pytest
 
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.roleplay.chat.config import ChatConfig
-from agent.roleplay.chat.memories.memory_scans import IndexScans
-from agent.roleplay.chat.memories.recall import Recall
+from agent.roleplay.chat.memories.recall import IndexScans, Recall
 from agent.roleplay.chat.search import corpus, message_indexer, passages, word_cache
 from agent.roleplay.chat.search.context_api import ContextApi
 from tests.roleplay.integration.chat.test_message_index import chats_in, with_query

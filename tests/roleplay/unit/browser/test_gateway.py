@@ -8,8 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.roleplay.browser.gateway import UserGateway
-from agent.roleplay.browser.limits import BURST_S, IN_FLIGHT_MAX
+from agent.roleplay.browser.gateway import BURST_S, IN_FLIGHT_MAX, UserGateway
 from agent.roleplay.browser.routes import open_routes
 from agent.roleplay.browser.tokens import issue
 from agent.roleplay.rooms.browser import BrowserListener

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from agent.roleplay.chat.turns import recognition
-from agent.roleplay.chat.turns.exact_resend import ALIGNED_END
+from agent.roleplay.chat.turns.recognition import ALIGNED_END
 from tests.harness.chat_clients.client import Client, user_says
 from tests.harness.chat_clients.memory_store import MemoryStore
 from tests.harness.chat_clients.player import play

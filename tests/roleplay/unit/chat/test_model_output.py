@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from agent.roleplay.chat.completions.context_limits import estimate, mentions_overflow
+from agent.roleplay.chat.completions.model_call import estimate, mentions_overflow
 from agent.roleplay.chat.completions.model_output import ModelOutput
 from tests.harness.completions import event
 

@@ -8,7 +8,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from agent.documents.crdt.entries import Entry, Kind
-from agent.roleplay.chat.completions import context_limits, prompt
+from agent.roleplay.chat.completions import model_call, prompt
 from agent.roleplay.chat.completions.request import parse_request
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.payloads import storable_payload
@@ -112,8 +112,8 @@ def test_mentions_follow_the_best_passages_and_the_first_always_counts(budget, o
 
 
 def test_a_context_limit_belongs_to_one_user_and_model_for_an_hour(monkeypatch):
-    monkeypatch.setattr(context_limits, "USERS_MAX", 2)
-    limits = context_limits.ContextLimits()
+    monkeypatch.setattr(model_call, "USERS_MAX", 2)
+    limits = model_call.ContextLimits()
     for size, user in enumerate(["ann", "bob", "ann", "cid"]):
         limits.set(user, "small", size, 1000.0)
     assert [limits.get(user, "small", 4599.0) for user in ("ann", "bob", "cid")] == [2, None, 3]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.roleplay.chat.completions.context_limits import estimate, mentions_overflow
+from agent.roleplay.chat.completions.model_call import estimate, mentions_overflow
 from tests.harness.chat_clients.virtual_time import in_virtual_time
 from tests.roleplay.unit.completions.endpoint import Endpoint, completion, response, stream
 

@@ -6,9 +6,9 @@ import pytest
 
 from agent.documents.yjs.messages import Kind
 from agent.documents.yjs.update import EMPTY, merge, parse
-from agent.features.rooms.store import DocumentRoomStore
+from agent.features.rooms.feature import DocumentRoomStore
 from agent.roleplay.rooms.interfaces import CloseCode, RoomError
-from agent.roleplay.rooms.relayed import RelayedEdits
+from agent.roleplay.rooms.room import RelayedEdits
 from tests.roleplay.unit.rooms.rig import THREAD_S, outage
 from tests.roleplay.unit.rooms.updates import KIB, MIB, deletion, insertion, merged, sized, text_of, unsaved_bytes
 

@@ -1,6 +1,6 @@
 """Which revisions of a consensus group a late erasure of scenes covers."""
 
-from agent.roleplay.scenes.timeline import Timeline
+from agent.roleplay.scenes.ordering import Timeline
 
 
 def timeline_of(*reads):

@@ -11,9 +11,8 @@ from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.personas.context_model import ContextQuery, Fact, Passage
 from agent.roleplay.chat.scoring.fingerprints import fingerprint, without_reasoning
 from agent.roleplay.chat.scoring.topics import topics_of
-from agent.roleplay.chat.search.context_api import ChatsQuery
+from agent.roleplay.chat.search.context_api import ChatsQuery, PassageReader, shortened
 from agent.roleplay.chat.search.message_search import Match, Shown
-from agent.roleplay.chat.search.passage_reader import PassageReader, shortened
 from agent.roleplay.chat.search.postings import Hit
 from agent.roleplay.chat.words import query_words
 from tests.harness.chat_clients.virtual_time import offloads, simulate

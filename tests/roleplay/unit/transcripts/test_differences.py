@@ -2,10 +2,9 @@
 
 import pytest
 
-from agent.roleplay.chat.transcripts import omissions, revisions
-from agent.roleplay.chat.transcripts.differences import Differences
+from agent.roleplay.chat.transcripts import differences as differences_module
+from agent.roleplay.chat.transcripts.differences import Differences, Revision
 from agent.roleplay.chat.transcripts.messages import SentMessage
-from agent.roleplay.chat.transcripts.revisions import Revision
 from tests.harness.chat_clients.notation import continuation, ids, kept, keys, sent, turns
 
 LONG = "g({g7} {g8} {g9})"
@@ -55,12 +54,12 @@ def deleted(found):
     ],
 )
 def test_a_revision_is_named_by_what_it_adds_and_removes(copy, stored, recent, older):
-    assert [revisions.classify(*sent(copy), *kept(stored), is_recent=one).name for one in (True, False)] == [recent, older]
+    assert [differences_module.classify(*sent(copy), *kept(stored), is_recent=one).name for one in (True, False)] == [recent, older]
 
 
 def test_another_tool_call_is_an_edit():
     copy = SentMessage("assistant", "Hm.", {"tool_calls": [{"id": "1"}]})
-    assert revisions.classify(copy, *kept("g(Hm.)"), is_recent=True) is Revision.EDIT
+    assert differences_module.classify(copy, *kept("g(Hm.)"), is_recent=True) is Revision.EDIT
 
 
 @pytest.mark.parametrize(
@@ -76,8 +75,8 @@ def test_another_tool_call_is_an_edit():
     ],
 )
 def test_a_short_gap_that_does_not_grow_is_a_deletion(length, follows_speech, earlier, deletions, suspicions, note):
-    stretch = omissions.Stretch(kept(turns(7))[:length], follows_speech, has_substitute=False)
-    verdict = omissions.judge([stretch], {"u1": earlier} if earlier else {})
+    stretch = differences_module.Stretch(kept(turns(7))[:length], follows_speech, has_substitute=False)
+    verdict = differences_module.judge([stretch], {"u1": earlier} if earlier else {})
     assert (len(verdict.deleted), len(verdict.suspected), verdict.notes.get("u1")) == (deletions, suspicions, note)
 
 

@@ -5,8 +5,7 @@ from msgspec.structs import replace
 
 from agent.roleplay.chat.conversations.payloads import storable_payload
 from agent.roleplay.chat.transcripts import closings, roles, side_calls
-from agent.roleplay.chat.transcripts.prompts import read_prompt
-from agent.roleplay.chat.transcripts.single_prompt import SinglePrompt
+from agent.roleplay.chat.transcripts.prompts import SinglePrompt, read_prompt
 from tests.harness.chat_clients.notation import expand, kept, keys, payloads, sent, turns
 
 TITLE = "Write a title for this chat"

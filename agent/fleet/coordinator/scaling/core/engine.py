@@ -4,17 +4,18 @@ It takes the larger of current demand (`targets`) and the demand expected once a
 policy's rate limits and bounds.
 """
 
+from collections import deque
 from math import ceil, inf, sqrt
-from typing import Final
+from statistics import median
+from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.core.text import plural
 from agent.fleet.coordinator.scaling.core.forecast import Forecaster, Seasonal
-from agent.fleet.coordinator.scaling.core.latency_steps import LatencySteps
-from agent.fleet.coordinator.scaling.core.policy import LATENCIES, Policy, Target
+from agent.fleet.coordinator.scaling.core.policy import LATENCIES, Behavior, Policy, Rules, Target
 from agent.fleet.coordinator.scaling.core.pools import Mix, mix
-from agent.fleet.coordinator.scaling.core.stabilization import Stabilizer
 from agent.fleet.coordinator.scaling.core.targets import MetricRecommendation, Reading, round_up, tolerated, want
 
 REPORTED_S: Final = 30.0
@@ -28,6 +29,180 @@ SATURATED: Final = 1.3
 SPIKE_SIGMAS: Final = 4.0
 SPIKE_ARRIVALS: Final = 2
 """Random arrivals rarely exceed their mean by this many standard deviations, plus this many arrivals."""
+SAMPLES: Final = 6
+SAMPLES_MIN: Final = 3
+SETTLE_S: Final = 15.0
+"""A step is judged by the median of the last samples, once its replicas have been ready for this long."""
+HELPED_EXPONENT: Final = 1 / 3
+"""A step has helped if latency fell by this power of the growth in replicas: by a fifth for a doubling."""
+LOAD_GROWTH: Final = 1.5
+"""With this much more load, it is unknown whether a step has helped."""
+RECOVERED: Final = 0.8
+"""Below this fraction of the target, the last step is forgotten."""
+LOAD_PER_REPLICA_MIN: Final = 1.0
+"""Meeting the target with less load says nothing about a replica's capacity."""
+KEPT_MAX: Final = 4_096
+"""History length for recommendations and changes: over an hour at one per second."""
+SINGLE_REMOVAL_S: Final = 600.0
+
+
+class Stabilizer:
+    """Limits one service's scaling rate with stabilization windows and policies, like an HPA's `behavior`. Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._recommended: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
+        self._changes: deque[tuple[float, int]] = deque(maxlen=KEPT_MAX)
+        """(time, signed change in replicas)."""
+        self._reversing_since: float | None = None
+        self._surplus_since: float | None = None
+
+    def steady(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
+        """Record a recommendation and return the count after the stabilization windows."""
+        up_since, down_since = (now - rules.stabilization_window for rules in (behavior.scale_up, behavior.scale_down))
+        while self._recommended and self._recommended[0][0] < min(up_since, down_since):
+            self._recommended.popleft()
+        lowest = min((count for at, count in self._recommended if at >= up_since), default=wanted)
+        highest = max((count for at, count in self._recommended if at >= down_since), default=wanted)
+        self._recommended.append((now, wanted))
+        if current < min(lowest, wanted):
+            return min(lowest, wanted)
+        return min(current, max(highest, wanted))
+
+    def holds_reversal(self, now: float, current: int, recommended: int, size: float, behavior: Behavior) -> bool:
+        """Whether a change against the previous one is still too small and too recent to act on. Call it for every recommendation.
+
+        size: the change in replicas.
+        """
+        if not self._changes or (recommended - current) * self._changes[-1][1] >= 0:
+            self._reversing_since = None
+            return False
+        if self._reversing_since is None:
+            self._reversing_since = now
+        rules = behavior.scale_up if recommended > current else behavior.scale_down
+        return abs(size) < rules.reversal_tolerance * current and now - self._reversing_since < rules.reversal_window
+
+    def holds_single_removal(self, now: float, current: int, recommended: int, rules: Rules) -> bool:
+        """Whether a surplus of one replica is too recent to act on: noise alone crosses a rounding boundary.
+
+        Call it for every recommendation.
+        """
+        if recommended >= current:
+            self._surplus_since = None
+            return False
+        if self._surplus_since is None:
+            self._surplus_since = now
+        return now - self._surplus_since < min(rules.reversal_window, SINGLE_REMOVAL_S)
+
+    def remember(self, now: float, wanted: int) -> None:
+        """Seed the windows with a previous leader's recommendation."""
+        self._recommended.append((now, wanted))
+
+    def limited(self, now: float, current: int, wanted: int, behavior: Behavior) -> int:
+        """Return the count that the rate limit policies allow now."""
+        if wanted > current:
+            return min(wanted, max(current, self._bound(now, current, behavior.scale_up, up=True)))
+        if wanted < current:
+            return max(wanted, min(current, self._bound(now, current, behavior.scale_down, up=False)))
+        return wanted
+
+    def changed(self, now: float, by: int) -> None:
+        """Record a change in the replica count. Call for every change, including external ones."""
+        if by:
+            self._changes.append((now, by))
+            self._reversing_since = None
+
+    def _bound(self, now: float, current: int, rules: Rules, *, up: bool) -> int:
+        if rules.select_policy == "Disabled":
+            return current
+        bounds = []
+        for step in rules.policies:
+            before = current - sum(by for at, by in self._changes if at > now - step.period)
+            if step.type == "Pods":
+                bounds.append(before + (step.value if up else -step.value))
+            elif up:
+                bounds.append(ceil(before * (100 + step.value) / 100))
+            else:
+                bounds.append(int(before * (100 - step.value) / 100))
+        if not bounds:
+            return 2**31 if up else 0
+        return max(bounds) if (rules.select_policy == "Max") == up else min(bounds)
+
+
+class _Sample(NamedTuple):
+    latency_s: float
+    load: float
+
+
+class _Step(NamedTuple):
+    """The state before a scale-up."""
+
+    ready: float
+    before: _Sample
+
+
+class LatencySteps:
+    """Paces scale-ups for a latency target: one step at a time, and the next only if the last has helped.
+
+    A slow model or database makes a service miss its target however many replicas it has. A surge does not wait for any of this, since the
+    load shows how many replicas it needs. Follows one latency target of one service.
+    """
+
+    def __init__(self) -> None:
+        self._samples: deque[_Sample] = deque(maxlen=SAMPLES)
+        """Since the number of ready replicas last changed."""
+        self._ready = 0.0
+        self._ready_since = 0.0
+        self._step: _Step | None = None
+        self._proven_load = 0.0
+        """The highest load per replica at which the target was met."""
+
+    def review(self, now: float, wanted: MetricRecommendation, current: int, ready: float, load: float) -> MetricRecommendation:
+        """Return the recommendation that applies in place of the latency rule's own. Call it for every decision."""
+        if ready != self._ready:
+            self._ready, self._ready_since = ready, now
+            self._samples.clear()
+        if not wanted.mean or wanted.replicas is None:
+            return wanted
+        self._samples.append(_Sample(wanted.mean, load))
+        usual = _Sample(*map(median, zip(*self._samples, strict=True)))
+        if wanted.replicas <= current:
+            self._note_success(wanted, usual)
+            return wanted
+        obstacle = self._obstacle(now, wanted.target, current, usual)
+        step = current if obstacle else wanted.replicas
+        surge = self._for_load(load, wanted.mean / wanted.target)
+        if max(step, surge) > current and ready >= current:
+            self._step = _Step(ready, _Sample(max(usual.latency_s, wanted.target), max(usual.load, load)))
+        measured = f"{wanted.metric}: {wanted.mean:.3g} s, objective {wanted.target:g} s"
+        if surge > step:
+            return replace(wanted, replicas=surge, why=f"{measured}: it was met at a load of {self._proven_load:.3g} per replica")
+        return replace(wanted, replicas=current, why=f"{measured}: {obstacle}") if obstacle else wanted
+
+    def _note_success(self, wanted: MetricRecommendation, usual: _Sample) -> None:
+        if usual.latency_s <= wanted.target and usual.load >= LOAD_PER_REPLICA_MIN * self._ready:
+            self._proven_load = max(self._proven_load, usual.load / self._ready)
+        if len(self._samples) == SAMPLES and usual.latency_s < RECOVERED * wanted.target:
+            self._step = None
+
+    def _for_load(self, load: float, ratio: float) -> int:
+        """Return the replicas that the load has needed before, but grow no more than the latency has."""
+        return round_up(min(load / self._proven_load, ratio * self._ready)) if self._proven_load else 0
+
+    def _obstacle(self, now: float, target_s: float, current: int, usual: _Sample) -> str:
+        """Return why there must be no further step now, or an empty string."""
+        if self._ready < current:
+            return "waiting for the replicas that are starting"
+        step = self._step
+        if step is None or self._ready <= step.ready:
+            return ""
+        if len(self._samples) < SAMPLES_MIN or now - self._ready_since < SETTLE_S:
+            return "measuring the effect of the last replicas"
+        if usual.latency_s <= target_s:
+            return "it is usually met"
+        has_helped = usual.latency_s < step.before.latency_s * (step.ready / self._ready) ** HELPED_EXPONENT
+        if has_helped or usual.load > LOAD_GROWTH * step.before.load:
+            return ""
+        return f"growing from {step.ready:g} to {self._ready:g} replicas has not helped"
 
 
 class Observation(Struct, frozen=True):
