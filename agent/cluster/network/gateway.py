@@ -371,7 +371,7 @@ class Gateway:
         relays = self._permitted_relays(stream)
         if relays is not None and stream.route.via <= relays:
             return
-        if relays is not None and stream.peer_reads_ack_via:
+        if relays is not None and stream.remote_id:
             stream.narrow(relays)
         else:
             stream.abort("a configuration change removed or restricted the connection's tunnel or export")
@@ -486,10 +486,9 @@ class Gateway:
             route = self.router.route(packet.source, packet.traffic_class, request.via.intersection(export.regions or request.via))
             stream = Stream(streams, route, request.export, remote_id=packet.source_id)
             stream.is_replica = request.redirected
-            stream.peer_reads_ack_via = request.reads_ack_via
             streams.add(stream)
             self._tasks.start(self._connect(stream, export.address))
-        return stream.id, Accept(stream.route.via, reads_ack_via=True)
+        return stream.id, Accept(stream.route.via)
 
     async def _connect(self, stream: Stream, address: str) -> None:
         try:

@@ -37,13 +37,14 @@ class Open(Message, frozen=True):
     export: str
     via: frozenset[str]
     redirected: bool = False
-    reads_ack_via: bool = False
+    reads_ack_via: bool = True
+    """A gateway of 0.9 resets a connection instead of narrowing its relays unless this is set. The same holds in `Accept`."""
 
 
 class Accept(Message, frozen=True):
     via: frozenset[str]
     """The relays that both ends allow."""
-    reads_ack_via: bool = False
+    reads_ack_via: bool = True
 
 
 class Segment(Message, frozen=True):

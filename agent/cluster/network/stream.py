@@ -50,7 +50,6 @@ class Stream(asyncio.BufferedProtocol):
         self.tunnel = tunnel
         self.is_replica = False
         """Whether it carries replication, which never goes quiet and resumes by itself."""
-        self.peer_reads_ack_via = False
         self.paused_at: float | None = None
         """Since when its reader has taken nothing."""
         self._owner = owner
@@ -126,7 +125,6 @@ class Stream(asyncio.BufferedProtocol):
         elif not self.remote_id:
             if isinstance(body, Accept):
                 self.remote_id = packet.source_id
-                self.peer_reads_ack_via = body.reads_ack_via
                 self._restrict(body.via)
                 self._retransmit(now)
         elif isinstance(body, Ack):
@@ -288,7 +286,7 @@ class Stream(asyncio.BufferedProtocol):
             self._open()
 
     def _open(self) -> None:
-        self._send(Open(self.export, self.route.via, redirected=self.is_replica, reads_ack_via=True))
+        self._send(Open(self.export, self.route.via, redirected=self.is_replica))
 
     def _schedule_ack(self) -> None:
         if not self._ack_scheduled:

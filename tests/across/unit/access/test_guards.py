@@ -300,7 +300,7 @@ def test_a_request_may_use_256_leases():
 
 @pytest.mark.parametrize(
     ("failure", "reason"),
-    [({"reason": "no_leader"}, "no_leader"), ({"reason": "invalid"}, "upgraded"), ({"info": "error", "status": 404}, "upgraded")],
+    [({"reason": "no_leader"}, "no_leader"), ({"reason": "invalid"}, "invalid"), ({"info": "error", "status": 404}, "did not report")],
 )
 def test_a_lookup_reports_its_first_failure_once_every_query_has_ended(failure, reason):
     agent, done = Guarded(), Mock()

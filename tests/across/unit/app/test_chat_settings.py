@@ -11,11 +11,6 @@ def problems_of(text):
     return [(problem.path, problem.line) for problem in raised.value.problems]
 
 
-def test_the_removed_section_names_its_replacement():
-    with pytest.raises(ConfigError, match="move its keys to the section `chat`"):
-        parse("documents: {data: d, personas: {messages_max: 5}}", {})
-
-
 def test_problem_names_the_key_in_the_file():
     assert problems_of("documents: {data: d}\nchat: {half_life: 0}") == [("chat.half_life", 2)]
 

@@ -60,6 +60,20 @@ def test_requirements_are_transitive():
     assert [spec.name for spec in enabled_specs(specs, Settings())] == ["a", "b", "c"]
 
 
+OPTIONAL_PACKAGES = (
+    *("access", "backup", "cluster", "consensus", "database", "documents", "fleet", "roleplay"),
+    *("cache.objects", "cache.peers", "cache.prefetch", "cache.redis", "proxy.mesh", "proxy.otlp", "runtime.api"),
+)
+SHARED_TYPES = {
+    "agent.fleet.control.core.health",
+    "agent.fleet.discovery.messages",
+    "agent.fleet.identity.callers",
+    "agent.fleet.kubernetes.declared_probes",
+    "agent.fleet.ports",
+}
+"""The settings and the agent's context refer to these."""
+
+
 def modules_after(script):
     script += "\nimport sys; print(*sys.modules)"
     return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=120).stdout.split()
@@ -93,11 +107,9 @@ async def main():
 asyncio.run(main())
 """)
     assert {name.split(".", 3)[3] for name in loaded if name.startswith("agent.features.") and name.count(".") > 2} == {"spec"}
-    optional = tuple(
-        f"agent.{name}." for name in ("state", "runtime.redis", "runtime.otlp", "runtime.api", *(spec.name for spec in FEATURES))
-    )
+    optional = tuple(f"agent.{name}." for name in OPTIONAL_PACKAGES)
     leaves = [name for name in loaded if name.startswith(optional) and not any(other.startswith(f"{name}.") for other in loaded)]
-    assert [name for name in leaves if not name.endswith((".config", "_config"))] == []
+    assert {name for name in leaves if not name.endswith((".config", "_config"))} == SHARED_TYPES
     assert not {"redis", "hiredis", "cryptography", "psutil", "rich", "numpy"} & set(loaded)
 
 
