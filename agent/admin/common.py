@@ -14,13 +14,14 @@ from agent.admin.api import AdminApi, error_response
 from agent.admin.metrics import on_metrics
 from agent.admin.recent_requests import RecentRequests, summarize
 from agent.core.schema import ANYTHING, Named
-from agent.core.statuses import UpstreamStatus
-from agent.framework.context import AgentContext, ReloadStatus
+from agent.core.statuses import ReloadStatus, UpstreamStatus
+from agent.framework.context import AgentContext
 from agent.framework.exposure import exposures, member_exposures
 from agent.framework.feature import FeatureSet
 from agent.proxy.plugins.status import PluginStatus
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
-from agent.proxy.telemetry.explain import Explanation, explain, find
+from agent.proxy.telemetry.explain import explain, find
+from agent.proxy.telemetry.explanation import Explanation
 from agent.runtime.call_graph import CallGraph, call_graph
 from agent.runtime.redaction import redact_query, without_query_of
 from agent.runtime.routes import OPENAPI, Route

@@ -7,7 +7,8 @@ from typing import Final, Literal, NamedTuple, TypedDict
 from agent.core.units import Count
 from agent.proxy.flags import MEANING
 from agent.proxy.telemetry.counters import OUTCOMES
-from agent.proxy.telemetry.explain import Explanation, explain
+from agent.proxy.telemetry.explain import explain
+from agent.proxy.telemetry.explanation import Explanation
 from agent.proxy.telemetry.request_record import RequestRecord
 
 Kind = Literal["failed", "rejected", "not cached"]

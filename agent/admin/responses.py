@@ -3,11 +3,9 @@
 from typing import Literal, NotRequired, TypedDict
 
 from agent.cache.statuses import CacheStatus
+from agent.core.statuses import CollectorStatus, MemoryUsage, ReloadStatus
 from agent.core.units import Count
-from agent.framework.context import ReloadStatus
-from agent.framework.memory_pressure import MemoryUsage
 from agent.proxy.plugins.status import PluginHealth
-from agent.runtime.garbage_collection import CollectorStatus
 
 
 class Error(TypedDict):

@@ -18,7 +18,8 @@ from agent.admin.objectives import ObjectivesApi
 from agent.admin.page import PageApi
 from agent.admin.router import LazyRoutes, add_routes
 from agent.core.host_port import host_and_port
-from agent.framework.context import AgentContext, ReloadStatus
+from agent.core.statuses import ReloadStatus
+from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import AdminRoutes, resolve
 from agent.runtime.origin_checks import foreign_site, known_name

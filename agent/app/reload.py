@@ -11,7 +11,7 @@ from agent.app.agent import Agent
 from agent.app.config_env import redact_substitutions
 from agent.app.settings import ConfigError, compare, read_for_server
 from agent.app.yaml_walk import Problem
-from agent.framework.context import ReloadStatus
+from agent.core.statuses import ReloadStatus
 from agent.proxy.plugins.loader import PluginError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet

@@ -1,9 +1,15 @@
-"""The JSON that compiled modules report. The types are defined here, because compilation drops the annotations that OpenAPI needs."""
+"""The JSON that compiled modules and the runtime report.
 
-from typing import Literal, NotRequired, TypedDict
+The types are defined apart from that code, because compilation drops the annotations that OpenAPI needs, and the CLI must import them
+quickly.
+"""
 
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
+
+from agent.core.schema import choice
 from agent.core.units import Count
 
+RELOAD_RESULTS: Final = ("ok", "unchanged", "refused", "invalid", "failed")
 BreakerState = Literal["closed", "open", "half-open"]
 EndpointCondition = Literal["usable", "unhealthy", "ejected", "breaker open", "throttled"]
 
@@ -60,3 +66,40 @@ class PeerLinkStatus(TypedDict):
     incoming: bool
     waiting_bytes: Count
     identity: str
+
+
+class ReloadStatus(TypedDict):
+    result: Annotated[str, choice(RELOAD_RESULTS)]
+    generation: Count
+    at: float
+    problems: list[str]
+    cause: NotRequired[str]
+    counts: dict[str, Count]
+
+
+class MemoryUsage(TypedDict):
+    used_bytes: Count
+    limit_bytes: Count
+
+
+class CollectorStatus(TypedDict):
+    collections: list[Count]
+    collected: list[Count]
+    pause_s: float
+    pause_max_s: float
+    frozen: Count
+    enabled: bool
+
+
+class StreamedEvent(TypedDict):
+    """The fields that all server-sent events share. `at` is Unix time."""
+
+    id: str
+    at: float
+    kind: str
+
+
+class EventGap(TypedDict):
+    """Stands for the events that a resumed stream has lost. `missed` is null if their number is unknown."""
+
+    missed: Count | None

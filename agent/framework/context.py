@@ -6,12 +6,11 @@ import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from time import time
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, NotRequired, Protocol, TypedDict, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 from urllib.parse import urlsplit
 
 from agent.cache.http.store import CacheStore
-from agent.core.schema import choice
-from agent.core.units import Count
+from agent.core.statuses import RELOAD_RESULTS, ReloadStatus
 from agent.fleet.control.core.health import PerformanceTargets
 from agent.fleet.discovery.messages import DeclaredShards
 from agent.framework.config import Settings
@@ -40,9 +39,6 @@ if TYPE_CHECKING:
     from agent.cluster.gossip.interfaces import PurgeResult
 
 
-RELOAD_RESULTS: Final = ("ok", "unchanged", "refused", "invalid", "failed")
-
-
 class DeclaredObjectives(NamedTuple):
     """The last `POST /objectives`. A value is None if the application omitted it."""
 
@@ -59,15 +55,6 @@ class PurgeBroadcaster(Protocol):
 
     def purge(self, kind: str, host: bytes, value: bytes, soft: bool) -> str: ...
     async def purge_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: str) -> PurgeResult: ...
-
-
-class ReloadStatus(TypedDict):
-    result: Annotated[str, choice(RELOAD_RESULTS)]
-    generation: Count
-    at: float
-    problems: list[str]
-    cause: NotRequired[str]
-    counts: dict[str, Count]
 
 
 class AgentContext(ABC):

@@ -3,9 +3,9 @@
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import Final
 
-from agent.core.units import Count
+from agent.core.statuses import MemoryUsage
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
@@ -14,11 +14,6 @@ HIGH_SHARE: Final = 0.8
 RECOVERED_SHARE: Final = 0.7
 SOCKET_BYTES_MAX: Final = 5 * 1024
 """The kernel's objects for one socket. Beyond that, its memory is mostly caches that it can reclaim."""
-
-
-class MemoryUsage(TypedDict):
-    used_bytes: Count
-    limit_bytes: Count
 
 
 class MemoryPressure:

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from agent.core.statuses import EventGap
+
 RING_MAX: Final = 512
 """Maximum retained events. With one per join or failure, this covers minutes even in a large cluster."""
 READERS_MAX: Final = 64
@@ -142,7 +144,7 @@ class EventRing:
             return self.newest - min(count, len(self._events)), ""
         number, missed = self.place(seen)
         if missed:
-            return number, f"event: gap\ndata: {json.dumps({'missed': missed if missed > 0 else None})}\n\n"
+            return number, f"event: gap\ndata: {json.dumps(EventGap(missed=missed if missed > 0 else None))}\n\n"
         return number, ""
 
     def _as_text(self, event: dict[str, Any]) -> str:

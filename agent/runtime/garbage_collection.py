@@ -8,9 +8,9 @@ import ctypes
 import gc
 import sys
 from time import perf_counter, thread_time
-from typing import Final, TypedDict
+from typing import Final
 
-from agent.core.units import Count
+from agent.core.statuses import CollectorStatus
 
 YOUNG_OBJECTS: Final = 5000
 """Net allocations between young collections. Requests in flight alone can exceed Python's default, and they leave no cycles."""
@@ -21,15 +21,6 @@ AGAIN_S: Final = 900.0
 GROWTH_MAX: Final = 1.5
 """A reload that finds the heap this much larger than after the last scan of frozen objects does not wait for the next."""
 WARM_BYTES: Final = 4_194_304
-
-
-class CollectorStatus(TypedDict):
-    collections: list[Count]
-    collected: list[Count]
-    pause_s: float
-    pause_max_s: float
-    frozen: Count
-    enabled: bool
 
 
 class Collector:

@@ -34,7 +34,7 @@ class ClusterApi(AdminApi):
         self._unsubscribe: Callable[[], None] = lambda: None
         self._mesh = agent.get(MESH)
         if (node := agent.get(CLUSTER)) is not None:
-            self.ring = EventRing(int(self.agent.started_at * 1000), EVENT_KINDS, ("member", "detail"))
+            self.ring = EventRing(int(self.agent.started_at * 1000), EVENT_KINDS, tuple(bodies.MemberEventText.__annotations__))
             self._unsubscribe = node.subscribe(self.ring.add)
 
     def close(self) -> None:

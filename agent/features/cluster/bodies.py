@@ -1,10 +1,10 @@
 """The JSON requests and responses of the `/cluster` routes. The OpenAPI description is derived from these types."""
 
-from typing import Annotated, Final, Literal, TypedDict
+from typing import Annotated, Final, Literal, TypedDict, final
 
 from agent.cluster.status import HealthStatus, KeyStatus, LocalMember, Member, MemberState, NodeSummary
 from agent.core.schema import choice
-from agent.core.statuses import BreakerState, EndpointStatus, UpstreamSummary
+from agent.core.statuses import BreakerState, EndpointStatus, StreamedEvent, UpstreamSummary
 from agent.core.units import Count
 
 KEY_OPERATIONS: Final = ("list", "install", "use", "remove")
@@ -103,3 +103,13 @@ class MeshView(TypedDict):
     members: list[Member]
     latency: LatencyMatrix
     services: list[MeshService]
+
+
+class MemberEventText(TypedDict):
+    member: str
+    detail: str
+
+
+@final
+class MemberEvent(StreamedEvent, MemberEventText):
+    pass

@@ -7,15 +7,15 @@ Heartbeats and reports are not stored.
 import asyncio
 import zlib
 from contextlib import suppress
-from typing import Annotated, Any, Final, TypedDict
+from typing import Final
 
 import msgspec
 from aiohttp import web
 from msgspec import Struct
 
-from agent.core.schema import Named, choice
-from agent.core.units import Count
+from agent.core.schema import Named
 from agent.fleet.coordinator.access_control import caller
+from agent.fleet.coordinator.api.responses import STATES, Agent, Ordered
 from agent.fleet.coordinator.fleet import AgentCommandError, AgentRecord, Happening
 from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.store.interfaces import COMMIT_BYTES_MAX, Term
@@ -32,26 +32,6 @@ WRITE_S: Final = 1.0
 """Changes within this interval are written together."""
 ROWS_MAX: Final = 1_000
 STORED: Final = frozenset(("joined", "dead", "left", "draining", "back"))
-STATES: Final = ("alive", "suspect", "dead", "left")
-
-
-class Agent(TypedDict):
-    id: str
-    region: str
-    zone: str
-    version: str
-    started_at: float
-    addresses: dict[str, str]
-    state: Annotated[str, choice(STATES)]
-    draining: bool
-    restarts: Count
-    silent_s: float
-    sections: dict[str, Any]
-
-
-class Ordered(TypedDict):
-    id: str
-    order: str
 
 
 class StoredAgent(Struct, frozen=True):

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from agent.core.backoff import Backoff
-from agent.fleet.coordinator.audit_chain import GENESIS, Record, seal
+from agent.fleet.coordinator.audit_chain import Head, Page, Record, seal
 from agent.fleet.coordinator.store.interfaces import Conflict, OutcomeUnknown, Store, StoreUnavailable, Term, TermOver
 
 HEAD: Final = "audit/head"
@@ -33,24 +33,6 @@ DOCUMENT_BYTES_MAX: Final = 16 * 1024
 
 RECORDED: Final[ContextVar[list[int] | None]] = ContextVar("recorded", default=None)
 """Numbers of the records written during this request, so the API can audit changes that the handler did not."""
-
-
-class Head(Struct, frozen=True):
-    """The number and hash of the latest record, and of the latest archived record."""
-
-    number: int = 0
-    hash: str = GENESIS
-    archived: int = 0
-    archived_hash: str = GENESIS
-    version: int = 1
-
-
-class Page(Struct, frozen=True):
-    """A page of records with the chain's head. `more` is true if further records follow."""
-
-    head: Head
-    records: list[Record]
-    more: bool
 
 
 class AuditEvent(Struct, frozen=True):

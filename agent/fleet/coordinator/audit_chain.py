@@ -32,6 +32,24 @@ class Record(Struct, frozen=True, kw_only=True):
     hash: str = ""
 
 
+class Head(Struct, frozen=True):
+    """The number and hash of the latest record, and of the latest archived record."""
+
+    number: int = 0
+    hash: str = GENESIS
+    archived: int = 0
+    archived_hash: str = GENESIS
+    version: int = 1
+
+
+class Page(Struct, frozen=True):
+    """A page of records with the chain's head. `more` is true if further records follow."""
+
+    head: Head
+    records: list[Record]
+    more: bool
+
+
 class Fault(Struct, frozen=True):
     """A defect in the chain. `kind` is changed, missing, reordered or repeated."""
 

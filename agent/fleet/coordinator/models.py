@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final, Literal, TypedDict
+from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -14,7 +14,7 @@ from agent.core.models.forest import Forest
 from agent.core.models.lifecycle import Lifecycle, Trial
 from agent.core.models.spec import TRAINER_UNAVAILABLE, Model, TrainingJob
 from agent.core.schema import Named
-from agent.core.units import Count
+from agent.fleet.coordinator.api.responses import ModelStatus, ModelVersion
 from agent.fleet.coordinator.audit import AuditEvent
 from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord, Happening
@@ -25,25 +25,6 @@ REVIEW_S: Final = 0.5
 SAMPLES_PER_REVIEW: Final = 256
 """Bounds the time spent scoring each model, whatever the size of the fleet."""
 TRAINING_TIMEOUT_S: Final = 300.0
-
-
-class ModelVersion(TypedDict):
-    version: Count
-    trained_at: float
-    samples: Count
-    compared: Count
-    loss: float | None
-    rules: dict[str, float]
-
-
-class ModelStatus(TypedDict):
-    name: str
-    state: Literal["rules", "shadow", "active"]
-    samples: Count
-    active: ModelVersion | None
-    shadow: ModelVersion | None
-    error: str
-    verdict: str
 
 
 class TrainingError(Exception):

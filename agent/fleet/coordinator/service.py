@@ -13,7 +13,7 @@ from agent.fleet.coordinator.access_control import AccessControl
 from agent.fleet.coordinator.api.core_routes import CoreRoutes
 from agent.fleet.coordinator.api.forward import Forwarder
 from agent.fleet.coordinator.api.openapi import document
-from agent.fleet.coordinator.api.responses import ReplicaStatus, Status
+from agent.fleet.coordinator.api.responses import FleetEventText, ReplicaStatus, Status
 from agent.fleet.coordinator.api.server import Api
 from agent.fleet.coordinator.audit_archive import Archive
 from agent.fleet.coordinator.audit_chain import Record
@@ -190,7 +190,7 @@ class Coordinator:
             self.events = self._ring()
 
     def _ring(self) -> EventRing:
-        return EventRing(int(self.context.wall() * 1000), EVENT_KINDS, ("subject", "text"))
+        return EventRing(int(self.context.wall() * 1000), EVENT_KINDS, tuple(FleetEventText.__annotations__))
 
     async def _run(self, name: str, work: Callable[[], Coroutine[Any, Any, None]], term: Term | None = None) -> None:
         """Supervise a task, optionally within a term. If it fails, it restarts with backoff and does not affect the others."""

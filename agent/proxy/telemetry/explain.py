@@ -5,16 +5,14 @@ The data path keeps only a `RequestRecord` (`agent.proxy.telemetry.request_recor
 
 import json
 from collections.abc import Iterable
-from typing import Annotated, Any, Final, NotRequired, TypedDict
-
-from msgspec import Meta
+from typing import Any, Final
 
 from agent.cache.http.credentials import CREDENTIALS, IDENTITY, credential_names
 from agent.core.breaker import STATE_NAMES
-from agent.core.units import Count
 from agent.proxy.flags import MEANING
 from agent.proxy.http import grpc
 from agent.proxy.telemetry.counters import OUTCOMES
+from agent.proxy.telemetry.explanation import Explanation
 from agent.proxy.telemetry.request_record import RequestRecord
 
 Step = tuple[Any, ...]
@@ -56,35 +54,6 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
 """The field names of each kind of step."""
 _KEPT_APART: Final = "the response is not shared with requests that have other credentials"
 _HOW_TO_SHARE: Final = "if it is the same for everyone, send Cache-Control: public, or set cache.public: true on its route"
-
-
-class RequestLine(TypedDict):
-    method: str
-    authority: str
-    target: str
-
-
-class EffectiveSetting(TypedDict):
-    value: Any
-    source: str
-
-
-class Explanation(TypedDict):
-    agent: str
-    id: str
-    request: RequestLine
-    service: str
-    status: Count
-    grpc_status: NotRequired[str]
-    outcome: str
-    cache_status: str
-    flag: str
-    flag_meaning: str
-    detail: str
-    endpoint: str
-    ms: float
-    steps: list[Annotated[dict[str, Any], Meta(extra_json_schema={"required": ["step"]})]]
-    settings: dict[str, EffectiveSetting]
 
 
 def find(records: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:

@@ -8,8 +8,7 @@ from aiohttp import web
 from agent.core.schema import Named, array, response_schema
 from agent.fleet.coordinator.access_control import caller, may
 from agent.fleet.coordinator.api.responses import Alive, CallerStatus, Readiness, Resigned, Status
-from agent.fleet.coordinator.audit import Page
-from agent.fleet.coordinator.audit_chain import Record
+from agent.fleet.coordinator.audit_chain import Page, Record
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.routes import OPENAPI, Route
 

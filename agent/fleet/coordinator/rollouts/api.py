@@ -1,13 +1,12 @@
 """API endpoints for rollouts and restarts."""
 
-from typing import Any, Final, Literal, TypedDict
+from typing import Final
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
 from agent.core.schema import TEXT, Named
-from agent.core.units import Count
 from agent.fleet.control.core.rollout_text import state_of, warnings_of
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import read_body
@@ -15,62 +14,13 @@ from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.rollouts.core.steps import RolloutPlan, bar
 from agent.fleet.coordinator.rollouts.declared import SOURCE, DeclaredRollouts
 from agent.fleet.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
+from agent.fleet.coordinator.rollouts.responses import HistoryEntry, RestartStatus, RolloutStatus
 from agent.fleet.coordinator.rollouts.runner import RolloutsPart
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.routes import Route
 
 ACTIONS: Final = ("pause", "resume", "next", "back", "end")
 RESTART_ACTIONS: Final = ("pause", "resume", "stop")
-
-
-class Evidence(TypedDict):
-    errors: float
-    slow: float
-    threshold: float
-
-
-class HistoryEntry(TypedDict):
-    at: float
-    share: float
-    action: str
-    reason: str
-    actor: str
-
-
-class RolloutStatus(TypedDict):
-    service: str
-    to: str
-    phase: Phase
-    state: str
-    """The phase in words, or "ended"."""
-    actions: list[str]
-    warnings: list[str]
-    is_ended: bool
-    is_paused_by_hand: bool
-    shard_set: str
-    declared_by: str
-    share: float
-    step: Count
-    steps: Count
-    now: str
-    requests: Count
-    evidence: Evidence
-    missing: list[str]
-    unreachable: list[str]
-    refused: dict[str, str]
-    plan: dict[str, Any]
-    history: list[HistoryEntry]
-
-
-class RestartStatus(TypedDict):
-    phase: Literal["none", "running", "paused", "done", "failed"]
-    started_at: float
-    total: Count
-    done: Count
-    restarting: list[str]
-    lost: list[str]
-    reason: str
-    plan: dict[str, Any]
 
 
 _ROLLOUT: Final = Named("Rollout", RolloutStatus)

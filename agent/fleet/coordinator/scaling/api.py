@@ -1,51 +1,27 @@
 """API endpoints for scaling status, policies and the next day's capacity plan."""
 
 from functools import partial
-from typing import Any, Final, TypedDict
+from typing import Final
 
 import msgspec
 from aiohttp import web
-from msgspec import field
 
 from agent.core.schema import ANYTHING, Named, array, response_schema
 from agent.core.units import PLAIN_NAME
 from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import check_etag, read_body
 from agent.fleet.coordinator.part import Context
-from agent.fleet.coordinator.scaling.autoscaler import Autoscaler, Hour
+from agent.fleet.coordinator.scaling.autoscaler import Autoscaler
 from agent.fleet.coordinator.scaling.declared import SOURCE
 from agent.fleet.coordinator.scaling.evaluator import SERVICES_MAX, ScalingPart
 from agent.fleet.coordinator.scaling.observations import Observations
-from agent.fleet.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus, contradictions
+from agent.fleet.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, contradictions
+from agent.fleet.coordinator.scaling.responses import CapacityPlan, Scaling, ScalingGone
 from agent.fleet.coordinator.workloads.declarations import latest_declarations
 from agent.runtime.api.errors import ApiError
 from agent.runtime.routes import Route
 
 _service_route: Final = partial(Route, parameters={"service": "name of the service, as agents report it, or SERVICE.NAMESPACE"})
-
-
-class Scaling(ScalingStatus, frozen=True, kw_only=True):
-    predicted_load: float | None = field(default=None, name="predicted_load")
-    replica_capacity: float = field(default=0.0, name="replica_capacity")
-    preemptions_per_hour: float = field(default=0.0, name="preemptions_per_hour")
-    pending_replicas: int | None = field(default=None, name="pending_replicas")
-    """Declared again, so that these four do not inherit their stored names."""
-    service: str
-    apply: bool
-    problem: str
-    policy: dict[str, Any]
-    declared_by: str
-    overridden_by: str
-
-
-class CapacityPlan(TypedDict):
-    service: str
-    hours: list[Hour]
-    why: str
-
-
-class ScalingGone(TypedDict):
-    removed: str
 
 
 _POLICY: Final = Named("ScalingPolicy", ANYTHING)  # its durations and shares may be text with a unit, which the type does not show

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.models.lifecycle import Lifecycle
@@ -14,6 +13,7 @@ from agent.fleet.coordinator.scaling.core.pools import mix
 from agent.fleet.coordinator.scaling.core.targets import Reading, round_up
 from agent.fleet.coordinator.scaling.observations import Observations, Scope
 from agent.fleet.coordinator.scaling.policy import ScalingDecision, ScalingPolicy, ScalingStatus
+from agent.fleet.coordinator.scaling.responses import Hour
 from agent.fleet.coordinator.scaling.rollouts import ReplicaFloor
 from agent.fleet.coordinator.scaling.workload import Workload
 
@@ -26,15 +26,6 @@ REPORT_S: Final = 5.0
 """The default interval over which an agent counts requests."""
 HOURS_MAX: Final = 48
 """Maximum hours of load history per commit."""
-
-
-class Hour(Struct, frozen=True):
-    """One hour of the capacity plan, starting at Unix time `at`. The other fields are (low, expected, high)."""
-
-    at: int
-    load: tuple[float, float, float]
-    replicas: tuple[int, int, int] | None
-    price_hour: tuple[float, float, float] | None
 
 
 class _RecordingForecaster(Forecaster):

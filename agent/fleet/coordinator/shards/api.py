@@ -16,7 +16,8 @@ from agent.fleet.coordinator.shards.assigner import ShardsPart
 from agent.fleet.coordinator.shards.controller import ShardController
 from agent.fleet.coordinator.shards.planner import ShardPlanner
 from agent.fleet.coordinator.shards.policy import PolicyUpdate
-from agent.fleet.coordinator.shards.views import PlanView, ShardSet, ShardSets, detail_view, plan_view, row
+from agent.fleet.coordinator.shards.responses import OwnerOverrides, PlanView, ShardSet, ShardSets
+from agent.fleet.coordinator.shards.views import detail_view, plan_view, row
 from agent.fleet.coordinator.workloads.pods import NAMESPACE
 from agent.proxy.routing.spelling import plain_spelling
 from agent.runtime.api.errors import ApiError, bad
@@ -165,7 +166,7 @@ class ShardRoutes:
         agent = request.match_info["agent"]
         async with self._part.decision_lock:
             overrides = await self._part.set_override(self._controller(), agent, body.drained, body.removed, caller(request).name)
-        return web.json_response({"drained": agent in overrides.drained, "removed": agent in overrides.removed})
+        return web.json_response(OwnerOverrides(drained=agent in overrides.drained, removed=agent in overrides.removed))
 
     # -- helpers
 
