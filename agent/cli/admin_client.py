@@ -4,12 +4,15 @@ import argparse
 import json
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from http.client import HTTPResponse
-from typing import Any
+from typing import TYPE_CHECKING
 
 from agent.cli import http_client
-from agent.cli.responses import objects_of
+from agent.cli.responses import Response, decode
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 TIMEOUT_S = 5.0
 FAN_OUT_TIMEOUT_S = 20.0
@@ -18,9 +21,6 @@ FAN_OUT_TIMEOUT_S = 20.0
 
 class AdminError(Exception):
     """The agent did not respond, or returned an error or unexpected response."""
-
-
-_objects = objects_of("the agent", AdminError)
 
 
 def add_admin(parser: argparse.ArgumentParser) -> None:
@@ -62,13 +62,35 @@ class Admin:
     def __init__(self, address: str) -> None:
         self.address = address
 
-    def get(self, path: str) -> Any:
-        """Fetch a JSON document. Raises AdminError."""
-        return self._ask("GET", path, None)
+    def get[T](self, path: str, kind: TypeForm[T]) -> Response[T]:
+        """Fetch and decode a JSON document. Raises AdminError."""
+        return self.decode(path, self.call("GET", path), kind)
 
-    def post(self, path: str, body: Any) -> Any:
-        """Post JSON and return the JSON response. Raises AdminError."""
-        return self._ask("POST", path, json.dumps(body), FAN_OUT_TIMEOUT_S)
+    def post[T](self, path: str, kind: TypeForm[T], body: object = None) -> Response[T]:
+        """Post JSON and decode the response. Raises AdminError."""
+        return self.decode(path, self.call("POST", path, {} if body is None else body), kind)
+
+    def call(self, method: str, path: str, body: object = None) -> object:
+        """Send a request and return the JSON response, whatever its shape. Raises AdminError."""
+        data = None if body is None else json.dumps(body)
+        status, text = self._exchange(method, path, data, TIMEOUT_S if method == "GET" else FAN_OUT_TIMEOUT_S)
+        if status not in (200, 202):
+            raise self._refusal(path, status, text)
+        return self._parse(path, text)
+
+    def read[T](self, path: str, text: bytes, kind: TypeForm[T]) -> Response[T]:
+        """Decode the body that `path` returned. Raises AdminError."""
+        return self.decode(path, self._parse(path, text), kind)
+
+    def _parse(self, path: str, text: bytes) -> object:
+        try:
+            return json.loads(text)
+        except ValueError as error:
+            raise self._failure(path, error) from error
+
+    def decode[T](self, path: str, sent: object, kind: TypeForm[T]) -> Response[T]:
+        """Decode the JSON that `path` returned. Raises AdminError."""
+        return decode(sent, kind, self.address + path, AdminError)
 
     def text(self, path: str) -> str:
         """Fetch a text document. Raises AdminError."""
@@ -90,16 +112,10 @@ class Admin:
             message += ". Is an agent running at that address?"
         return AdminError(message)
 
-    def _ask(self, method: str, path: str, body: str | None, timeout_s: float = TIMEOUT_S) -> Any:
-        status, text = self._exchange(method, path, body, timeout_s)
-        try:
-            value = json.loads(text, object_hook=_objects)
-        except ValueError as error:
-            raise AdminError(f"{self.address}{path}: {error}") from error
-        if status not in (200, 202):
-            message = (value.get("error") or value.get("reason") or "") if isinstance(value, dict) else ""
-            raise AdminError(f"{self.address}{path}: {status} {message}")
-        return value
+    def _refusal(self, path: str, status: int, text: bytes) -> AdminError:
+        sent = self._parse(path, text)
+        message = (sent.get("error") or sent.get("reason") or "") if isinstance(sent, dict) else ""
+        return AdminError(f"{self.address}{path}: {status} {message}")
 
     @contextmanager
     def download(self, path: str) -> Iterator[HTTPResponse]:
@@ -107,25 +123,18 @@ class Admin:
         try:
             with agent_request(self.address, "GET", path, stream=True, timeout_s=http_client.STREAM_IDLE_S) as response:
                 if response.status != 200:
-                    raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
+                    raise self._refusal(path, response.status, response.read())
                 yield response
         except (OSError, ValueError) as error:
             raise self._failure(path, error) from error
 
-    def events(self, path: str) -> Iterator[tuple[str, Any]]:
+    def events(self, path: str) -> Iterator[tuple[str, object]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
         try:
             with agent_request(self.address, "GET", path, stream=True) as response:
                 if response.status != 200:
-                    raise AdminError(f"{self.address}{path}: {response.status} {json.loads(response.read()).get('error', response.reason)}")
+                    raise self._refusal(path, response.status, response.read())
                 for name, data in http_client.server_sent_events(response):
-                    yield name, json.loads(data, object_hook=_objects)
+                    yield name, json.loads(data)
         except (OSError, ValueError) as error:
             raise self._failure(path, error) from error
-
-    def snapshot(self) -> dict[str, Any]:
-        """Everything that the views of `pilotfish status` show."""
-        snapshot = {"status": self.get("/status"), "clusters": self.get("/clusters"), "cache": self.get("/cache")}
-        with suppress(AdminError):  # not configured
-            snapshot["consensus"] = self.get("/consensus")
-        return snapshot

@@ -1,15 +1,18 @@
 """Terminal output for cluster commands. Control characters in text from members are neutralized."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
 from agent.cli.escaping import plain
+from agent.cluster.status import HealthStatus, KeysChanged, Member, Wan
+from agent.core.statuses import EventGap
+from agent.features.cluster.bodies import ClusterHealth, Keys, MemberEvent
 
 COLOURS: Final = {"alive": "green", "suspect": "yellow", "dead": "red", "left": "bright_black"}
 LEVELS: Final = {"ok": "green", "degraded": "yellow", "unhealthy": "red", "leaving": "bright_black"}
@@ -23,8 +26,8 @@ def show(what: RenderableType) -> None:
     console.print(what)
 
 
-def print_result(as_json: bool, value: Any, render: Callable[[], Any]) -> None:
-    """Print `value` as JSON, or else the human-readable result of `shown()`."""
+def print_result(as_json: bool, value: object, render: Callable[[], RenderableType]) -> None:
+    """Print `value` as JSON, or else the human-readable result of `render()`."""
     if as_json:
         print(json.dumps(value, indent=2))
     else:
@@ -46,14 +49,14 @@ def ago(seconds: float) -> str:
     return f"{seconds:.0f}s"
 
 
-def _level(health: dict[str, str] | None) -> Text:
+def _level(health: HealthStatus | None) -> Text:
     if health is None:
         return Text("-", style="bright_black")
     reason = f" ({plain(health['reason'])})" if health["reason"] else ""
     return Text(health["level"] + reason, style=LEVELS.get(health["level"], ""))
 
 
-def members(rows: list[dict[str, Any]]) -> RenderableType:
+def members(rows: list[Member]) -> RenderableType:
     """Render one row per member, sorted by region and zone."""
     table = columns(
         "member", "state", "for", "region", "zone", "address", "health", "rtt ms", "cpu", "in flight", right=("for", "rtt ms", "cpu")
@@ -75,14 +78,14 @@ def members(rows: list[dict[str, Any]]) -> RenderableType:
     return Group(table, _totals(counts(rows)))
 
 
-def wan(found: dict[str, Any], rows: list[dict[str, Any]]) -> RenderableType:
+def wan(found: Wan) -> RenderableType:
     """Render one row per gateway, and a summary of the regions."""
     lines: list[RenderableType] = []
     if found["members"] is None:
         lines.append(Text("no gateway in this region is reachable; set cluster.wan to make an agent a gateway", style="yellow"))
     else:
         table = columns("gateway", "region", "state", "for", "address", "rtt ms", right=("for", "rtt ms"))
-        for row in rows:
+        for row in found["members"]:
             table.add_row(
                 Text(plain(row["name"])),
                 Text(plain(row["region"])),
@@ -99,14 +102,14 @@ def wan(found: dict[str, Any], rows: list[dict[str, Any]]) -> RenderableType:
     return Group(*lines, summary)
 
 
-def counts(rows: list[dict[str, Any]]) -> dict[str, int]:
+def counts(rows: list[Member]) -> dict[str, int]:
     found = dict.fromkeys(COLOURS, 0)
     for row in rows:
         found[row["state"]] += 1
     return found
 
 
-def _totals(found: dict[str, int]) -> Text:
+def _totals(found: Mapping[str, object]) -> Text:
     shown = Text()
     for state, count in found.items():
         if count:
@@ -114,7 +117,7 @@ def _totals(found: dict[str, int]) -> Text:
     return shown
 
 
-def health(found: dict[str, Any]) -> RenderableType:
+def health(found: ClusterHealth) -> RenderableType:
     """Render this agent's health, the member counts and the unhealthy members."""
     own = Text(f"{plain(found['name'])}: ")
     own.append_text(_level(found["health"]))
@@ -132,13 +135,13 @@ def health(found: dict[str, Any]) -> RenderableType:
     if found["unhealthy_members"]:
         table = columns("unhealthy", "state", "says")
         for row in found["unhealthy_members"]:
-            level = _level({"level": row["level"], "reason": row["reason"]}) if row["level"] else Text("-")
+            level = _level(row) if row["level"] else Text("-")
             table.add_row(Text(plain(row["name"])), Text(row["state"], style=COLOURS[row["state"]]), level)
         parts.append(table)
     return Group(*parts)
 
 
-def keys(found: dict[str, Any]) -> RenderableType:
+def keys(found: Keys) -> RenderableType:
     """This agent's own keys."""
     if not found["encrypted"]:
         return Text("no keys: traffic between members is not encrypted", style="yellow")
@@ -148,7 +151,7 @@ def keys(found: dict[str, Any]) -> RenderableType:
     return table
 
 
-def keys_changed(found: dict[str, Any]) -> RenderableType:
+def keys_changed(found: KeysChanged) -> RenderableType:
     """Render a key rotation step: acknowledgements, errors, and how many members hold each key."""
     everywhere = found["acknowledged"] == found["expected_acks"] and not found["errors"]
     where = "by members of the cluster" if found["scope"] == "cluster" else "by this agent only: repeat the command on every other agent"
@@ -161,15 +164,17 @@ def keys_changed(found: dict[str, Any]) -> RenderableType:
     parts.extend(Text(f"  {plain(name)}: has left; if it returns, it needs the new keys", style="yellow") for name in found["left"])
     table = columns("fingerprint", "primary", "members", "primary on", right=("members", "primary on"))
     for row in found["keys"]:
-        counts = (f"{row[name]} of {found['expected_acks']}" for name in ("members", "encrypting_members"))
+        counts = (f"{count} of {found['expected_acks']}" for count in (row["members"], row["encrypting_members"]))
         table.add_row(plain(row["fingerprint"]), "yes" if row["primary"] else "", *counts)
     return Group(*parts, table)
 
 
-def event(name: str, found: dict[str, Any]) -> str:
+def gap(found: EventGap) -> str:
+    missed = found["missed"]
+    return f"-- missed {'an unknown number of' if missed is None else missed} events --"
+
+
+def event(found: MemberEvent) -> str:
     """Format an event as one line."""
-    if name == "gap":
-        missed = found["missed"]
-        return f"-- missed {'an unknown number of' if missed is None else missed} events --"
     at = datetime.fromtimestamp(found["at"]).astimezone().strftime("%H:%M:%S.%f")[:-3]
     return f"{at}  {plain(found['kind']):<9}{plain(found['member'])}  {plain(found['detail'])}".rstrip()

@@ -1,7 +1,7 @@
 """Terminal output for consensus commands."""
 
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from rich.console import Group, RenderableType
 from rich.table import Table
@@ -10,7 +10,10 @@ from rich.text import Text
 from agent.cli.cluster_text import columns
 from agent.cli.escaping import plain
 from agent.consensus import health_text
+from agent.consensus.hierarchy.status import GlobalStatus
+from agent.consensus.status import MemberStatus, ModeStatus, SelectorStatus
 from agent.core.text import plural
+from agent.features.consensus.bodies import ConsensusStatus, ModeChangeAccepted
 
 ROLES: Final = {"leader": "green", "voter": "", "learner": "bright_black", "client": "bright_black", "absent": "yellow"}
 
@@ -25,7 +28,7 @@ def size(size_bytes: int) -> str:
     return f"{found:.1f} GiB"
 
 
-def status(found: dict[str, Any]) -> RenderableType:
+def status(found: ConsensusStatus) -> RenderableType:
     """Render the group's status and its members."""
     lines = [
         ("agent", f"{found['name']}: {found['state']}, {found['role']}" + ("" if found["durable"] else ", in memory")),
@@ -35,7 +38,7 @@ def status(found: dict[str, Any]) -> RenderableType:
         ("committed, applied", f"{found['commit']}, {found['applied']}"),
         ("log, snapshot", f"{size(found['log_bytes'])}, {size(found['snapshot_bytes'])} up to {found['snapshot_index']}"),
     ]
-    if health := found.get("health"):
+    if health := found["health"]:
         lines.append(("voters", f"{health['voters']}; {health_text.margin(health)}"))
         lines.extend(("problem", health_text.impairment(member)) for member in health["impaired"])
         lines.extend(("problem", health_text.nearly_full(limit)) for limit in health["nearly_full"])
@@ -49,14 +52,14 @@ def status(found: dict[str, Any]) -> RenderableType:
         lines.append(("last change", found["last_change"]))
     table = Table(box=None, show_header=False, pad_edge=False)
     for name, value in lines:
-        table.add_row(Text(name, style="bold"), Text(plain(str(value))))
+        table.add_row(Text(name, style="bold"), Text(plain(value)))
     parts: list[RenderableType] = [table, Text(""), members(found["members"])]
-    if found.get("global") is not None:
+    if found["global"] is not None:
         parts += [Text(""), regions(found["global"])]
     return Group(*parts)
 
 
-def regions(found: dict[str, Any]) -> RenderableType:
+def regions(found: GlobalStatus) -> RenderableType:
     """Render the global group's status and its regions."""
     representative = f", represented by {found['is_representative']}" if found["is_representative"] else ""
     lines = [
@@ -77,13 +80,13 @@ def regions(found: dict[str, Any]) -> RenderableType:
         rows.add_row(
             Text(plain(row["region"])),
             Text(row["role"], style=ROLES[row["role"]]),
-            *(Text("yes" if row[name] else "no", style="" if row[name] else "red") for name in ("seen", "connected")),
+            *(Text("yes" if holds else "no", style="" if holds else "red") for holds in (row["seen"], row["connected"])),
             Text("" if row["match"] is None else str(row["match"])),
         )
     return Group(table, Text(""), rows)
 
 
-def regrouping(order: str, found: dict[str, Any]) -> str:
+def regrouping(order: str, found: GlobalStatus) -> str:
     """Describe what `regions recover` or `join` would do."""
     region, others = found["region"], [row["region"] for row in found["regions"] if row["region"] != found["region"]]
     if order == "join":
@@ -97,7 +100,7 @@ def regrouping(order: str, found: dict[str, Any]) -> str:
     )
 
 
-def mode(found: dict[str, Any]) -> RenderableType:
+def mode(found: ModeStatus) -> RenderableType:
     """Render the active consensus protocol and its selection state."""
     if not found["mode"]:
         return Text("this agent is not a group member: point --admin at a member")
@@ -127,11 +130,11 @@ def mode(found: dict[str, Any]) -> RenderableType:
     table = Table(box=None, show_header=False, pad_edge=False)
     for name, value in lines:
         if value:
-            table.add_row(Text(name, style="bold"), Text(plain(str(value))))
+            table.add_row(Text(name, style="bold"), Text(plain(value)))
     return table
 
 
-def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _rules(rules: SelectorStatus | None) -> list[tuple[str, str]]:
     if rules is None:
         return []
     stats, advice = rules["metrics"], rules["advice"]
@@ -149,7 +152,7 @@ def _rules(rules: dict[str, Any] | None) -> list[tuple[str, str]]:
     ]
 
 
-def ordered_mode(found: dict[str, Any]) -> str:
+def ordered_mode(found: ModeChangeAccepted) -> str:
     """Describe the result of a mode change request."""
     approvals = found["approvals"]
     if approvals is not None:
@@ -161,7 +164,7 @@ def ordered_mode(found: dict[str, Any]) -> str:
     return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"
 
 
-def members(rows: list[dict[str, Any]]) -> RenderableType:
+def members(rows: list[MemberStatus]) -> RenderableType:
     """Render one row per member."""
     table = columns("agent", "role", "next role", "alive", "zone", "region", "priority", "address", "log", "match")
     for row in sorted(rows, key=lambda row: (row["role"] not in ("leader", "voter"), row["role"] != "learner", row["name"])):

@@ -10,14 +10,20 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from http.client import HTTPResponse
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
 from agent.cli import http_client
-from agent.cli.responses import objects_of
+from agent.cli.responses import Response, decode
+from agent.fleet.coordinator.api.responses import Agent, FleetEvent
 from agent.fleet.coordinator.etag import policy_etag
 from agent.runtime.trust import client_context, require_server_id
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+Policy = dict[str, Any]
+"""A policy's JSON. Commands change its settings by name, and keep those that they do not know."""
 ADDRESS_DEFAULT: Final = "http://127.0.0.1:15040"
 TIMEOUT_S: Final = 10.0
 FAILOVER_WAIT_S: Final = 12.0
@@ -34,9 +40,6 @@ class CoordinatorError(Exception):
         super().__init__(text)
         self.status = status
         self.code = code
-
-
-_objects = objects_of("the coordinator", CoordinatorError)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -82,31 +85,31 @@ class Coordinator:
         self._token = token
         self._context = context
 
-    def get(self, path: str) -> Any:
-        """Fetch a JSON document. Raises CoordinatorError."""
-        return self.call("GET", path)
+    def get[T](self, path: str, kind: TypeForm[T]) -> Response[T]:
+        """Fetch and decode a JSON document. Raises CoordinatorError."""
+        return self.call("GET", path, kind)
 
-    def post(self, path: str, body: Any = None) -> Any:
-        """Post JSON and return the JSON response. Raises CoordinatorError."""
-        return self.call("POST", path, {} if body is None else body)
+    def post[T](self, path: str, kind: TypeForm[T], body: object = None) -> Response[T]:
+        """Post JSON and decode the response. Raises CoordinatorError."""
+        return self.call("POST", path, kind, {} if body is None else body)
 
-    def change(self, path: str, read: Callable[[], dict[str, Any]], changed: Callable[[dict[str, Any]], None]) -> Any:
+    def change[T](self, path: str, kind: TypeForm[T], read: Callable[[], Policy], changed: Callable[[Policy], None]) -> Response[T]:
         """Read, modify and PUT a policy, retrying on concurrent changes. `read` returns {} if there is none."""
         for _ in range(ATTEMPTS_MAX):
             policy = read()
             match = {"If-Match": policy_etag(policy)} if policy else {}
             changed(policy)
             try:
-                return self.call("PUT", path, policy, match)
+                return self.call("PUT", path, kind, policy, match)
             except CoordinatorError as error:
                 if error.status != 412:
                     raise
         raise CoordinatorError("the policy was not updated because of repeated concurrent changes; try again")
 
-    def call(self, method: str, path: str, body: Any = None, headers: Mapping[str, str] = {}) -> Any:
+    def call[T](self, method: str, path: str, kind: TypeForm[T], body: object = None, headers: Mapping[str, str] = {}) -> Response[T]:
         """Send a request, waiting out a leader change. It is never applied twice. Raises CoordinatorError."""
         data = None if body is None else json.dumps(body)
-        return self._with_failover(lambda url: self._once(url, method, path, data, headers))
+        return self._with_failover(lambda url: decode(self._once(url, method, path, data, headers), kind, url + path, CoordinatorError))
 
     def _with_failover[T](self, attempt: Callable[[str], T]) -> T:
         """Try the replicas in turn until one can serve the request. Raises CoordinatorError."""
@@ -130,7 +133,7 @@ class Coordinator:
     def _headers(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
-    def _once(self, url: str, method: str, path: str, data: str | None, headers: Mapping[str, str]) -> Any:
+    def _once(self, url: str, method: str, path: str, data: str | None, headers: Mapping[str, str]) -> object:
         headers = {"Content-Type": "application/json", **headers, **self._headers()}
         try:
             with http_client.request(url, method, path, data, headers, timeout_s=TIMEOUT_S, tls=self._context) as response:
@@ -145,30 +148,31 @@ class Coordinator:
     @contextmanager
     def download(self, path: str) -> Iterator[HTTPResponse]:
         """A successful response whose body the caller streams. Raises CoordinatorError or OSError."""
-        connection, response = self._with_failover(partial(self._stream, path, ""))
+        _, connection, response = self._with_failover(partial(self._stream, path, ""))
         with connection:
             yield response
 
-    def agents(self) -> Iterator[dict[str, Any]]:
+    def agents(self) -> Iterator[Response[Agent]]:
         """Every agent's record, fetched a page at a time."""
-        page = self.get("/v1/agents")
+        page, sent = self.get("/v1/agents", list[Agent])
         while page:
-            yield from page
-            page = self.get(f"/v1/agents?after={quote(page[-1]['id'], safe='')}")
+            yield from map(Response, page, sent, strict=True)
+            page, sent = self.get(f"/v1/agents?after={quote(page[-1]['id'], safe='')}", list[Agent])
 
-    def events(self, path: str) -> Iterator[dict[str, Any]]:
+    def events(self, path: str) -> Iterator[Response[FleetEvent]]:
         """Yield server-sent events indefinitely, resuming at the next leader when a stream ends. Raises CoordinatorError."""
         latest = ""
         while True:
-            connection, response = self._with_failover(partial(self._stream, path, latest))
+            url, connection, response = self._with_failover(partial(self._stream, path, latest))
             with suppress(OSError, ValueError), connection:
-                for _, data in http_client.server_sent_events(response):
-                    event = json.loads(data)
-                    latest = event.get("id", latest)
-                    yield event
+                for name, data in http_client.server_sent_events(response):
+                    if name != "gap":
+                        event = decode(json.loads(data), FleetEvent, url + path, CoordinatorError)
+                        latest = event.value["id"]
+                        yield event
             time.sleep(PAUSE_S)
 
-    def _stream(self, path: str, latest: str, url: str) -> tuple[ExitStack, HTTPResponse]:
+    def _stream(self, path: str, latest: str, url: str) -> tuple[str, ExitStack, HTTPResponse]:
         """Open a replica's stream after event `latest`. The returned stack closes the connection."""
         headers = {**({"Last-Event-ID": latest} if latest else {}), **self._headers()}
         try:
@@ -177,15 +181,15 @@ class Coordinator:
                 response = stack.enter_context(request)
                 if response.status != 200:
                     _read(url + path, response.status, response.read())
-                return stack.pop_all(), response
+                return url, stack.pop_all(), response
         except OSError as error:
             code = "" if isinstance(error.__cause__ or error, ssl.SSLError) else "unreachable"
             raise CoordinatorError(f"{url} is unreachable: {error}", 0, code) from None
 
 
-def _read(where: str, status: int, text: bytes) -> Any:
+def _read(where: str, status: int, text: bytes) -> object:
     try:
-        value = json.loads(text, object_hook=_objects)
+        value = json.loads(text)
     except ValueError:
         raise CoordinatorError(f"{where}: status {status} without a JSON body; check that this is a coordinator address", status) from None
     if status >= 400:

@@ -1,14 +1,24 @@
-"""Decodes JSON responses that may come from another Pilotfish version."""
+"""Decodes JSON responses into the servers' types. A response may come from another Pilotfish version, or from another program."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 
-def objects_of(server: str, error_type: Callable[[str], Exception]) -> type[dict[str, Any]]:
-    """Return an `object_hook` for `json.loads` whose missing keys raise `error_type` with a version mismatch message."""
+class Response[T](NamedTuple):
+    value: T
+    """What commands read. It lacks the fields that the type does not declare."""
+    sent: Any
+    """The JSON as the server sent it, for `--json`."""
 
-    class Answer(dict[str, Any]):
-        def __missing__(self, name: str) -> Any:
-            raise error_type(f"{server} did not return {name!r}: it runs a different version, so use the pilotfish command of that version")
 
-    return Answer
+def decode[T](sent: object, kind: TypeForm[T], url: str, error_type: Callable[[str], Exception]) -> Response[T]:
+    """Check the JSON that `url` returned against its type. Raises `error_type`, with the URL and the field in the message."""
+    import msgspec  # slow to import, and health checks decode nothing
+
+    try:
+        return Response(msgspec.convert(sent, kind), sent)
+    except msgspec.ValidationError as error:
+        raise error_type(f"{url}: unexpected response from another program or another version of Pilotfish: {error}") from None

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from rich.console import RenderableType
@@ -17,7 +17,7 @@ from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
-from agent.fleet.coordinator.audit_chain import GENESIS, Fault, Record, missing, verify
+from agent.fleet.coordinator.audit_chain import GENESIS, Fault, Head, Page, Record, missing, verify
 
 PAGE: Final = 1000
 SHOWN_MAX: Final = 60
@@ -53,21 +53,21 @@ def run(args: argparse.Namespace) -> int:
 
 def _show(args: argparse.Namespace) -> int:
     after = "" if args.after is None else f"&after={args.after}"
-    page = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}")
+    page, sent = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}", Page)
 
     def render() -> RenderableType:
         table = text.columns("number", "time", "actor", "action", "subject", "before", "after", "reason", right=("number",))
-        for row in page["records"]:
-            at = datetime.fromtimestamp(row["at"]).isoformat(" ", "seconds")
-            cells = [row["actor"], row["action"], row["subject"], _short(row["before"]), _short(row["after"]), row["reason"]]
-            table.add_row(str(row["number"]), at, *(Text(plain(cell)) for cell in cells))
+        for row in page.records:
+            at = datetime.fromtimestamp(row.at).isoformat(" ", "seconds")
+            cells = [row.actor, row.action, row.subject, _short(row.before), _short(row.after), row.reason]
+            table.add_row(str(row.number), at, *(Text(plain(cell)) for cell in cells))
         return table
 
-    text.print_result(args.json, page["records"], render)
+    text.print_result(args.json, sent["records"], render)
     return 0
 
 
-def _short(value: Any) -> str:
+def _short(value: object) -> str:
     rendered = "" if value is None else value if isinstance(value, str) else json.dumps(value)
     return rendered if len(rendered) <= SHOWN_MAX else rendered[: SHOWN_MAX - 1] + "…"
 
@@ -108,19 +108,19 @@ def _verify(args: argparse.Namespace) -> int:
         faults, number, tip = verify(records, number, tip)
     if args.live or not args.files:
         head, live = _live(coordinator_client.client(args), number)
-        if head["archived"] > number:
+        if head.archived > number:
             if args.files:
-                faults.append(missing(number + 1, head["archived"], " from the given files"))
-            number, tip = head["archived"], head["archived_hash"]
+                faults.append(missing(number + 1, head.archived, " from the given files"))
+            number, tip = head.archived, head.archived_hash
             hashes.add(tip)
         found = list(live)
         count += len(found)
         hashes.update(record.hash for record in found)
         more, number, tip = verify(found, number, tip)
         faults += more
-        if number < head["number"]:
-            faults.append(missing(number + 1, head["number"], " at the end"))
-        elif tip != head["hash"]:
+        if number < head.number:
+            faults.append(missing(number + 1, head.number, " at the end"))
+        elif tip != head.hash:
             faults.append(Fault(number, "changed", f"record {number}, the last one, is not the one that was written"))
     if args.head and args.head not in {*hashes, tip}:
         reason = "the log was rewritten, or the record is in an archive that was not given"
@@ -131,20 +131,20 @@ def _verify(args: argparse.Namespace) -> int:
     return 1 if faults else 0
 
 
-def _live(coordinator: Coordinator, after: int) -> tuple[dict[str, Any], Iterator[Record]]:
+def _live(coordinator: Coordinator, after: int) -> tuple[Head, Iterator[Record]]:
     """Return the stored chain's head, and the records from `after` (exclusive) up to that head."""
-    first = coordinator.get(f"/v1/audit?after={after}&limit={PAGE}")
-    last = first["head"]["number"]
+    first = coordinator.get(f"/v1/audit?after={after}&limit={PAGE}", Page).value
+    last = first.head.number
 
     def pages() -> Iterator[Record]:
         page = first
         while True:
-            yield from (record for record in msgspec.convert(page["records"], list[Record]) if record.number <= last)
-            if not page["more"] or not page["records"]:
+            yield from (record for record in page.records if record.number <= last)
+            if not page.more or not page.records:
                 return
-            page = coordinator.get(f"/v1/audit?after={page['records'][-1]['number']}&limit={PAGE}")
+            page = coordinator.get(f"/v1/audit?after={page.records[-1].number}&limit={PAGE}", Page).value
 
-    return first["head"], pages()
+    return first.head, pages()
 
 
 def _merge_files(files: list[Path]) -> list[Record]:

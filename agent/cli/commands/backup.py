@@ -17,6 +17,7 @@ from agent.backup import encryption, erasures
 from agent.backup.archive import POSTGRES_DOCUMENTS, BackupError, Encoder, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.features.backup.bodies import ErasureList
 from agent.runtime import atomic_file, scratch
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ SECTIONS: Final = ("state", "coordinator", "documents")
 SHOWN_MAX: Final = 20
 CATCHING_UP: Final = "the replica is new or restored, and has not caught up with the others"
 PROGRESS_S: Final = 1.0
+ERASURES_PATH: Final = "/backup/erasures"
 
 
 def _database_url(text: str) -> str:
@@ -273,8 +275,9 @@ def _save_erasures(args: argparse.Namespace) -> int:
 
 def _download_erasures(admin: str) -> tuple[erasures.Installation, list[str], bool]:
     """Return an owner's erasures, its damaged records, and whether it is catching up."""
-    with Admin(admin).download("/backup/erasures") as response:
-        body = json.load(response)
+    agent = Admin(admin)
+    with agent.download(ERASURES_PATH) as response:
+        body = agent.read(ERASURES_PATH, response.read(), ErasureList).value
     found = erasures.Installation(set(body["replicas"]), revocations=body["revocations"])
     found.replayed.update(body["replayed"])
     for line in body["erasures"] + body["repeats"]:

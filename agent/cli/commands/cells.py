@@ -8,18 +8,40 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final, TypedDict
 from urllib.parse import quote, unquote
 
 from agent.cli.escaping import plain
+from agent.cli.responses import Response, decode
+from agent.roleplay.cells.responses import AcceptedEmpty, CellsStatus, CellStatus, CellUsers, UserCell, UserMove, UserNames
 from pilotfish import AsyncSidecar, NotConfigured, SidecarError
 from pilotfish.adapters.graph_ids import escape
+from pilotfish.address import find_api
 
 PARALLEL_MOVES: Final = 8
 ROUNDS_MAX: Final = 5
 """How often the command looks for names that traffic has added to the cell that it empties."""
 SHOWN_MAX: Final = 10
 PROGRESS_S: Final = 2.0
+
+
+class _Api:
+    """Sends requests through the SDK, which retries them, and decodes the responses. Raises SidecarError or ValueError."""
+
+    def __init__(self, sidecar: AsyncSidecar, address: str) -> None:
+        self._documents = sidecar.documents
+        self._address = address
+
+    async def get[T](self, path: str, kind: type[T], **query: str) -> Response[T]:
+        return decode(await self._documents.request("GET", path, query), kind, self._address + path, ValueError)
+
+    async def post[T](self, path: str, kind: type[T], body: object = None, wait_s: float | None = None) -> Response[T]:
+        return decode(await self._documents.request("POST", path, {}, body, wait_s=wait_s), kind, self._address + path, ValueError)
+
+
+class _MoveRequest(TypedDict):
+    cell: str
+    accept_loss: bool
 
 
 def _share(text: str) -> float:
@@ -64,14 +86,15 @@ def run(args: argparse.Namespace) -> int:
 
 async def _run(args: argparse.Namespace) -> int:
     async with AsyncSidecar(args.api, timeout_s=30.0) as sidecar:
+        api = _Api(sidecar, str(find_api(args.api)))
         if args.command == "move":
-            return await _move(sidecar, args)
+            return await _move(api, args)
         if args.command == "status":
-            return _print_status(await sidecar.documents.request("GET", "/v1/cells", {}), as_json=args.json)
+            return _print_status(*await api.get("/v1/cells", CellsStatus), as_json=args.json)
         if args.command == "place":
             print(await sidecar.place_user(args.user, cell=args.cell, region=args.region))
         else:
-            print((await sidecar.documents.request("GET", _path(args.user, "cell"), {}))["cell"])
+            print((await api.get(_path(args.user, "cell"), UserCell)).value["cell"])
         return 0
 
 
@@ -79,45 +102,45 @@ def _path(user: str, action: str) -> str:
     return f"/v1/users/{quote(user, safe='')}/{action}"
 
 
-def _is_removable(cell: dict[str, Any], status: dict[str, Any]) -> bool:
+def _is_removable(cell: CellStatus, status: CellsStatus) -> bool:
     """Return whether a cell is closed and empty, and no other can be moving a user to it."""
     is_settled = not any(one["problem"] or one["moving"] for one in status["cells"])
     return is_settled and cell["capacity"] == cell.get("names") == 0 and cell["name"] != status["directory"]
 
 
-def _print_status(status: dict[str, Any], *, as_json: bool) -> int:
+def _print_status(status: CellsStatus, sent: object, *, as_json: bool) -> int:
     rows = [["CELL", "REGION", "USERS", "HEADROOM", "MOVING", "STATUS"]]
     for cell in status["cells"]:
         name = cell["name"] + (" (directory)" if cell["name"] == status["directory"] else "")
-        counts = ["-"] * 3 if cell["users"] is None else [f"{cell[field]:,}" for field in ("users", "headroom", "moving")]
+        counts = ["-"] * 3 if cell["users"] is None else [f"{count:,}" for count in (cell["users"], cell["headroom"], cell["moving"])]
         verdict = "ok, safe to remove" if _is_removable(cell, status) else "ok"
         if cell.get("pending_erasures"):
             verdict = "ok, but it has erasures to finish"
         rows.append([name, plain(cell["region"]), *counts, plain(cell["problem"]) or verdict])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
-    print(json.dumps(status) if as_json else "\n".join(lines))
+    print(json.dumps(sent) if as_json else "\n".join(lines))
     return int(any(cell["problem"] for cell in status["cells"]))
 
 
-async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
+async def _move(api: _Api, args: argparse.Namespace) -> int:
     if bool(args.users) == bool(args.source) or bool(args.source) != bool(args.share):
         raise ValueError("expected either users, or both --from and --share")
-    status = await sidecar.documents.request("GET", "/v1/cells", {})
+    status, _ = await api.get("/v1/cells", CellsStatus)
     cells = {cell["name"]: cell for cell in status["cells"]}
     if args.to not in cells:
         raise ValueError(f"--to: found {args.to!r}, expected one of {', '.join(cells)}")
     if args.accept_loss and args.source == args.to and args.share == 1:
-        await _accept_empty(sidecar, args.to)
-    users = args.users or [user async for user in _users_in_share(sidecar, args)]
-    outcomes = await _move_all(sidecar, users, args, cells)
+        await _accept_empty(api, args.to)
+    users = args.users or [user async for user in _users_in_share(api, args)]
+    outcomes = await _move_all(api, users, args, cells)
     remaining: list[str] = []
     if args.share == 1 and args.source != args.to:
         for rounds_left in reversed(range(ROUNDS_MAX)):
-            remaining = [user async for user in _users_in_share(sidecar, args)]
+            remaining = [user async for user in _users_in_share(api, args)]
             if not remaining or outcomes["failed"] or outcomes["placed"] or not rounds_left:
                 break
-            outcomes += await _move_all(sidecar, remaining, args, cells)
+            outcomes += await _move_all(api, remaining, args, cells)
     print(f"{outcomes['moved']} moved, {outcomes['failed']} failed")
     if outcomes["placed"]:
         print(f"{outcomes['placed']} stay in the region that `place_user` chose; name a user to override that")
@@ -127,17 +150,17 @@ async def _move(sidecar: AsyncSidecar, args: argparse.Namespace) -> int:
     return int(bool(outcomes["failed"] or remaining))
 
 
-async def _accept_empty(sidecar: AsyncSidecar, cell: str) -> None:
+async def _accept_empty(api: _Api, cell: str) -> None:
     """Let a cell serve that has come back empty. It then learns which users had moved in."""
-    accepted = await sidecar.documents.request("POST", f"/v1/cells/{quote(cell, safe='')}/accept-empty", {})
+    accepted, _ = await api.post(f"/v1/cells/{quote(cell, safe='')}/accept-empty", AcceptedEmpty)
     if accepted["was_empty"]:
         print(f"{cell} now serves without its former data; if `pilotfish cells status` then reports lost users, repeat this command")
 
 
-async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Namespace, cells: dict[str, Any]) -> Counter[str]:
+async def _move_all(api: _Api, users: list[str], args: argparse.Namespace, cells: dict[str, CellStatus]) -> Counter[str]:
     """Move the users, several at a time, and count the outcomes."""
     is_partial_share = bool(args.share) and args.share < 1
-    order = {"cell": args.to, "accept_loss": args.accept_loss}
+    order = _MoveRequest(cell=args.to, accept_loss=args.accept_loss)
     crosses_regions = bool(args.source) and cells[args.source]["region"] != cells[args.to]["region"]
     searched = [] if args.source else _responding(cells)
     waiting = iter(users)
@@ -146,14 +169,14 @@ async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Name
     async def work() -> None:
         for user in waiting:
             try:
-                private = await sidecar.documents.request("GET", _path(user, "names"), {})
+                private, _ = await api.get(_path(user, "names"), UserNames)
                 if private["belongs_to"] and is_partial_share:
                     outcomes["skipped"] += 1
                     continue
-                if crosses_regions and await _is_placed(sidecar, user, private):
+                if crosses_regions and await _is_placed(api, user, private):
                     outcomes["placed"] += 1
                     continue
-                await _move_user(sidecar, user, private, order, searched)
+                await _move_user(api, user, private, order, searched)
                 outcomes["moved"] += 1
                 print(f"[{outcomes.total()}/{len(users)}] {plain(user)} is in {args.to}", flush=True)
             except SidecarError as error:
@@ -164,7 +187,7 @@ async def _move_all(sidecar: AsyncSidecar, users: list[str], args: argparse.Name
     return outcomes
 
 
-def _responding(cells: dict[str, Any]) -> list[str]:
+def _responding(cells: dict[str, CellStatus]) -> list[str]:
     """Return the cells that can be searched for a user's private chats, and warn of the others."""
     silent = [name for name, cell in cells.items() if cell["users"] is None]
     for name in silent:
@@ -172,49 +195,49 @@ def _responding(cells: dict[str, Any]) -> list[str]:
     return [name for name in cells if name not in silent]
 
 
-async def _is_placed(sidecar: AsyncSidecar, name: str, private: dict[str, Any]) -> bool:
+async def _is_placed(api: _Api, name: str, private: UserNames) -> bool:
     """Return whether a name is a placed user, her private data, or her escaped name in LangGraph."""
     user = private["belongs_to"].partition("/")[0] or unquote(name)
-    if user != name and "/" not in user and not private.get("placed"):
-        private = await sidecar.documents.request("GET", _path(user, "names"), {"cell": private["cell"]})
-    return bool(private.get("placed"))
+    if user != name and "/" not in user and not private["placed"]:
+        private, _ = await api.get(_path(user, "names"), UserNames, cell=private["cell"])
+    return private["placed"]
 
 
-async def _users_in_share(sidecar: AsyncSidecar, args: argparse.Namespace) -> AsyncIterator[str]:
-    page: dict[str, Any] = {"cursor": "", "more": True}
+async def _users_in_share(api: _Api, args: argparse.Namespace) -> AsyncIterator[str]:
+    page = CellUsers(users=[], cursor="", more=True)
     while page["more"]:
-        page = await sidecar.documents.request("GET", f"/v1/cells/{quote(args.source, safe='')}/users", {"after": page["cursor"]})
+        page, _ = await api.get(f"/v1/cells/{quote(args.source, safe='')}/users", CellUsers, after=page["cursor"])
         for user in page["users"]:
             digest = blake2b(f"{args.source}/{args.to}/{unquote(user)}".encode(), digest_size=4).digest()
             if int.from_bytes(digest) < args.share * 2**32:
                 yield user
 
 
-async def _move_user(sidecar: AsyncSidecar, user: str, private: dict[str, Any], order: dict[str, Any], searched: list[str]) -> None:
+async def _move_user(api: _Api, user: str, private: UserNames, order: _MoveRequest, searched: list[str]) -> None:
     """The user's private names move first, so that a repeated command finds the rest. Newer ones, and those in `searched` cells, follow."""
     for name in (*private["names"], user):
-        await _move_name(sidecar, name, order)
+        await _move_name(api, name, order)
     for cell in {private["cell"], *searched} - {order["cell"]}:
-        left = await sidecar.documents.request("GET", _path(user, "names"), {"cell": cell})
+        left, _ = await api.get(_path(user, "names"), UserNames, cell=cell)
         for name in left["names"]:
-            await _move_name(sidecar, name, order)
-    await _move_graph_items(sidecar, user, order)
+            await _move_name(api, name, order)
+    await _move_graph_items(api, user, order)
 
 
-async def _move_graph_items(sidecar: AsyncSidecar, user: str, order: dict[str, Any]) -> None:
+async def _move_graph_items(api: _Api, user: str, order: _MoveRequest) -> None:
     """The LangGraph adapter stores the items of a user such as `Zm9v==` under an escaped name."""
     try:
         if escape(user) != user:
-            await _move_name(sidecar, escape(user), order)
+            await _move_name(api, escape(user), order)
     except SidecarError as error:
         if error.code != "user_not_found":
             raise
 
 
-async def _move_name(sidecar: AsyncSidecar, name: str, order: dict[str, Any]) -> None:
+async def _move_name(api: _Api, name: str, order: _MoveRequest) -> None:
     source = shown = ""
     while True:
-        move = await sidecar.documents.request("POST", _path(name, "move"), {}, {**order, "source": source}, wait_s=PROGRESS_S)
+        move, _ = await api.post(_path(name, "move"), UserMove, {**order, "source": source}, wait_s=PROGRESS_S)
         if move["complete"]:
             return
         source = move["source"]

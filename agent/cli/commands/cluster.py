@@ -7,6 +7,7 @@ import os
 import sys
 from collections.abc import Callable
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,9 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.argument_types import whole_number
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn
+from agent.cluster.status import KeysChanged, Member, Wan
+from agent.core.statuses import EventGap
+from agent.features.cluster import bodies
 
 STATES: Final = ("alive", "suspect", "dead", "left")
 
@@ -61,24 +65,31 @@ def run(args: argparse.Namespace) -> int:
 
 def _members(admin: Admin, args: argparse.Namespace) -> int:
     if args.wan:
-        if args.zone is not None:
-            warn("cluster members", "--zone does not apply to --wan, so all gateways are listed")
-        found = admin.get("/cluster/wan")
-        shown = [row for row in found["members"] or () if args.state in (None, row["state"])]
-        text.print_result(args.json, {**found, "members": shown if found["members"] is not None else None}, lambda: text.wan(found, shown))
-        return 0 if found["members"] is not None else 1
-    members = admin.get("/cluster/members")
+        return _gateways(admin, args)
+    members, sent = admin.get("/cluster/members", list[Member])
     zones = sorted({row["zone"] for row in members})
     if args.zone not in (None, *zones):
         raise ValueError(f"no member is in zone {args.zone!r}; the zones are: {', '.join(filter(None, zones)) or 'none'}")
-    rows = [row for row in members if args.state in (None, row["state"]) and args.zone in (None, row["zone"])]
-    text.print_result(args.json, rows, lambda: text.members(rows))
+    matches = [args.state in (None, row["state"]) and args.zone in (None, row["zone"]) for row in members]
+    text.print_result(args.json, list(compress(sent, matches)), lambda: text.members(list(compress(members, matches))))
     return 0
 
 
+def _gateways(admin: Admin, args: argparse.Namespace) -> int:
+    if args.zone is not None:
+        warn("cluster members", "--zone does not apply to --wan, so all gateways are listed")
+    found, sent = admin.get("/cluster/wan", Wan)
+    if found["members"] is not None:
+        matches = [args.state in (None, row["state"]) for row in found["members"]]
+        found["members"] = list(compress(found["members"], matches))
+        sent["members"] = list(compress(sent["members"], matches))
+    text.print_result(args.json, sent, lambda: text.wan(found))
+    return 0 if found["members"] is not None else 1
+
+
 def _health(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.get("/cluster/health")
-    text.print_result(args.json, found, lambda: text.health(found))
+    found, sent = admin.get("/cluster/health", bodies.ClusterHealth)
+    text.print_result(args.json, sent, lambda: text.health(found))
     return 1 if found["unhealthy_members"] or found["health_score"] or found["problem"] or found["health"]["level"] != "ok" else 0
 
 
@@ -87,44 +98,49 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
         print(base64.b64encode(os.urandom(32)).decode())
         return 0
     if args.op is None:
-        found = admin.get("/cluster/keys")
-        text.print_result(args.json, found, lambda: text.keys(found))
+        own, sent = admin.get("/cluster/keys", bodies.Keys)
+        text.print_result(args.json, sent, lambda: text.keys(own))
         return 0
-    wish: dict[str, object] = {"op": args.op}
+    change: bodies.KeyChange = {"op": args.op}
     if args.force:
-        wish["force"] = True
+        change["force"] = True
     if args.op != "list":
         if not args.key:
             raise ValueError("a key file is required; use - for standard input")
-        wish["key"] = (sys.stdin.read() if args.key == "-" else Path(args.key).read_text(encoding="ascii")).strip()
-    found = admin.post("/cluster/keys", wish)
-    text.print_result(args.json, found, lambda: text.keys_changed(found))
+        change["key"] = (sys.stdin.read() if args.key == "-" else Path(args.key).read_text(encoding="ascii")).strip()
+    found, sent = admin.post("/cluster/keys", KeysChanged, change)
+    text.print_result(args.json, sent, lambda: text.keys_changed(found))
     return 0 if found["acknowledged"] == found["expected_acks"] and not found["errors"] else 1
 
 
 def _leave(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.post("/cluster/leave", {})
-    text.print_result(args.json, found, lambda: "left the cluster; the agent keeps serving traffic")
+    sent = admin.post("/cluster/leave", bodies.Left).sent
+    text.print_result(args.json, sent, lambda: "left the cluster; the agent keeps serving traffic")
     return 0
 
 
 def _remove(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.post("/cluster/remove", {"member": args.member})
-    text.print_result(args.json, found, lambda: f"{plain(found['member'])} has left")
+    found, sent = admin.post("/cluster/remove", bodies.Removed, {"member": args.member})
+    text.print_result(args.json, sent, lambda: f"{plain(found['member'])} has left")
     return 0
 
 
 def _ping(admin: Admin, args: argparse.Namespace) -> int:
     for _ in range(max(args.count, 1)):
-        found = admin.post("/cluster/ping", {"member": args.member})
+        found, sent = admin.post("/cluster/ping", bodies.Ping, {"member": args.member})
         line = f"{plain(found['member'])}: {found['rtt_ms']:g} ms"
-        text.print_result(args.json, found, partial(str, line))
+        text.print_result(args.json, sent, partial(str, line))
     return 0
 
 
 def _events(admin: Admin, args: argparse.Namespace) -> int:
-    for seen, (name, event) in enumerate(admin.events(f"/cluster/events?recent={args.recent}"), 1):
-        print(json.dumps(event) if args.json else text.event(name, event), flush=True)
+    path = f"/cluster/events?recent={args.recent}"
+    for seen, (name, sent) in enumerate(admin.events(path), 1):
+        if name == "gap":
+            line = text.gap(admin.decode(path, sent, EventGap).value)
+        else:
+            line = text.event(admin.decode(path, sent, bodies.MemberEvent).value)
+        print(json.dumps(sent) if args.json else line, flush=True)
         if seen == args.count:
             return 0
     print("pilotfish cluster events: the agent ended the stream", file=sys.stderr)

@@ -9,6 +9,9 @@ from agent.cli import cluster_text as text
 from agent.cli import consensus_text
 from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.escaping import plain
+from agent.consensus.hierarchy.status import GlobalStatus
+from agent.consensus.status import MemberStatus, ModeStatus
+from agent.features.consensus import bodies
 
 MODES: Final = ("ordered", "fast", "byzantine", "auto")
 
@@ -67,37 +70,36 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _status(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.get("/consensus")
-    text.print_result(args.json, found, lambda: consensus_text.status(found))
+    found, sent = admin.get("/consensus", bodies.ConsensusStatus)
+    text.print_result(args.json, sent, lambda: consensus_text.status(found))
     return 0 if found["ready"] else 1
 
 
 def _members(admin: Admin, args: argparse.Namespace) -> int:
-    rows = admin.get("/consensus/members")
-    text.print_result(args.json, rows, lambda: consensus_text.members(rows))
+    rows, sent = admin.get("/consensus/members", list[MemberStatus])
+    text.print_result(args.json, sent, lambda: consensus_text.members(rows))
     return 0
 
 
 def _order(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.post(f"/consensus/{args.command}", {"agent": args.agent})
+    sent = admin.post(f"/consensus/{args.command}", bodies.MemberChangeAccepted, {"agent": args.agent}).sent
     text.print_result(
-        args.json, found, lambda: f"{args.command} {args.agent}".strip() + ": started; run `pilotfish consensus members` to see progress"
+        args.json, sent, lambda: f"{args.command} {args.agent}".strip() + ": started; run `pilotfish consensus members` to see progress"
     )
     return 0
 
 
 def _regions(admin: Admin, args: argparse.Namespace) -> int:
     if args.order in ("recover", "join") and not args.yes:
-        found = admin.get("/consensus/regions")
-        print(consensus_text.regrouping(args.order, found))
+        print(consensus_text.regrouping(args.order, admin.get("/consensus/regions", GlobalStatus).value))
         return 1
     if args.order != "list":
-        found = admin.post(f"/consensus/regions/{args.order}", {"region": args.region})
+        sent = admin.post(f"/consensus/regions/{args.order}", bodies.RegionChangeAccepted, {"region": args.region}).sent
         message = f"{args.order} {args.region}".strip() + ": started; run `pilotfish consensus regions` to see progress"
-        text.print_result(args.json, found, lambda: message)
+        text.print_result(args.json, sent, lambda: message)
         return 0
-    found = admin.get("/consensus/regions")
-    text.print_result(args.json, found, lambda: consensus_text.regions(found))
+    found, sent = admin.get("/consensus/regions", GlobalStatus)
+    text.print_result(args.json, sent, lambda: consensus_text.regions(found))
     return 0 if found["ready"] else 1
 
 
@@ -106,17 +108,17 @@ def _mode(admin: Admin, args: argparse.Namespace) -> int:
     if (args.unpin and (args.pin or wanted != "auto")) or (args.pin and wanted in ("", "auto")):
         raise ValueError("--pin requires ordered, fast or byzantine; --unpin takes no mode")
     if not wanted:
-        found = admin.get("/consensus/mode")
-        text.print_result(args.json, found, lambda: consensus_text.mode(found))
+        found, sent = admin.get("/consensus/mode", ModeStatus)
+        text.print_result(args.json, sent, lambda: consensus_text.mode(found))
         return 0
-    found = admin.post("/consensus/mode", {"mode": wanted, "pinned": args.pin})
-    text.print_result(args.json, found, lambda: consensus_text.ordered_mode(found))
+    accepted, sent = admin.post("/consensus/mode", bodies.ModeChangeAccepted, {"mode": wanted, "pinned": args.pin})
+    text.print_result(args.json, sent, lambda: consensus_text.ordered_mode(accepted))
     return 0
 
 
 def _snapshot(admin: Admin, args: argparse.Namespace) -> int:
-    found = admin.post("/consensus/snapshot", {})
-    text.print_result(args.json, found, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
+    found, sent = admin.post("/consensus/snapshot", bodies.SnapshotTaken)
+    text.print_result(args.json, sent, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
     return 0
 
 

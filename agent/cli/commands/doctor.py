@@ -33,12 +33,12 @@ def run(args: argparse.Namespace) -> int:
     found = collect(admin, Path(args.config) if args.config else None, os.environ)
     causes = findings(found)
     print_findings(causes, args.json)
-    identity = found.get("/status", {}).get("identity")
+    identity = found.status["identity"] if found.status else None
     if identity and not args.json:
         exchange = "X25519MLKEM768" if identity["post_quantum"] else "unavailable"
         print(plain(f"mTLS: {identity['mode']} as {identity['id'] or '(no certificate)'}; post-quantum key exchange: {exchange}"))
     if args.bundle is not None:
-        files: dict[str, object] = {f"{name.strip('/').replace('/', '-')}.json": value for name, value in found.items()}
+        files = found.bundle_files()
         files["findings.json"] = [asdict(one) for one in causes]
         try:
             files["metrics.txt"] = admin.text("/metrics")

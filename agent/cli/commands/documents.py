@@ -6,17 +6,23 @@ import sys
 import time
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.chat_files import command as import_chats
 from agent.cli.escaping import plain
+from agent.cli.responses import Response, decode
 from agent.cli.unmatched import warn, with_nearest
+from agent.documents.api.responses import SubjectExport
 from agent.documents.config import LEVELS
+from agent.documents.stats import EmbeddingStatus, ReplicaStatus
 from pilotfish import Sidecar, SidecarError, Update
 from pilotfish.address import find_api
 from pilotfish.sync_documents import Document, Documents
+
+if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
 
 _PERSONA_METHODS = {"export": "export_persona", "erase": "erase_persona", "erasure": "persona_erasure"}
 ARGUMENT_HELP = {
@@ -93,8 +99,12 @@ def run(args: argparse.Namespace) -> int:
         return 1
 
 
-def _print(result: Any) -> None:
+def _print(result: DataclassInstance) -> None:
     print(json.dumps(asdict(result)), flush=True)
+
+
+def _status(documents: Documents, args: argparse.Namespace) -> Response[ReplicaStatus]:
+    return decode(documents.status(), ReplicaStatus, f"{find_api(args.api)}/v1/documents", ValueError)
 
 
 def _update(args: argparse.Namespace) -> Update:
@@ -114,8 +124,8 @@ def _update(args: argparse.Namespace) -> Update:
 def _check_collection(documents: Documents, args: argparse.Namespace) -> bool:
     """Warn and return False if it is unknown. A collection needs no declaration: its first write creates it."""
     try:
-        known = documents.status()["collections"]
-    except SidecarError:
+        known = _status(documents, args).value["collections"]
+    except SidecarError, ValueError:
         return True  # the caller's role may not allow the status
     is_first = args.command in ("set", "update") and not known
     if args.collection in known or is_first:
@@ -132,10 +142,9 @@ def _warn_if_missing(document: Document, command: str) -> None:
 
 def _lacks_data(args: argparse.Namespace) -> bool:
     """Whether the subject is known to have no data here. It reads only the first page of an export."""
-    found = find_api(args.api)
-    api = Admin(f"unix:{found.socket}" if found.socket else found.base)
+    path = f"/v1/subjects/{quote(args.subject, safe='')}?wait=0&{'persona' if args.persona else 'user_only'}=true"
     with suppress(AdminError):
-        page = api.get(f"/v1/subjects/{quote(args.subject, safe='')}?wait=0&{'persona' if args.persona else 'user_only'}=true")
+        page = Admin(str(find_api(args.api))).get(path, SubjectExport).value
         return not page["documents"] and not page["more"]
     return False
 
@@ -181,8 +190,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
     if args.command == "resend":
         return _resend(documents, args)
     if args.command == "status":
-        status = documents.status()
-        print(json.dumps(status) if args.json else _describe(status))
+        status, sent = _status(documents, args)
+        print(json.dumps(sent) if args.json else _describe(status))
         return int(bool(status["error"] or status.get("differing")) or not all(replica["reachable"] for replica in status["replicas"]))
     lacked_data = args.command == "erase" and _lacks_data(args)
     method = _PERSONA_METHODS[args.command] if args.persona else args.command
@@ -199,8 +208,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
 
 
 def _repair(documents: Documents, args: argparse.Namespace) -> int:
-    status = documents.status()
-    unsendable = {difference["document"] for difference in status.get("differences", ()) if difference.get("unsendable")}
+    status = _status(documents, args).value
+    unsendable = {difference["document"] for difference in status.get("differences", ()) if difference["unsendable"]}
     count = documents.repair(args.document, discard=args.discard)
     if args.document:
         unsendable = set() if count else {args.document}
@@ -234,7 +243,7 @@ def _resend(documents: Documents, args: argparse.Namespace) -> int:
     return 0
 
 
-def _embedding_progress(status: dict[str, Any]) -> str:
+def _embedding_progress(status: EmbeddingStatus) -> str:
     parts = [
         f"{status['pending']} chats and memories pending" if status["pending"] else "up to date",
         f"{status['embedded']} texts embedded",
@@ -248,7 +257,7 @@ def _embedding_progress(status: dict[str, Any]) -> str:
     return f"{status['model']}: {', '.join(parts)}"
 
 
-def _storage_lines(status: dict[str, Any]) -> list[str]:
+def _storage_lines(status: ReplicaStatus) -> list[str]:
     lines = []
     if (migrated := status.get("upgrade")) is not None:
         lines.append(f"state        converting to the current format: {migrated:.0%} done")
@@ -269,16 +278,16 @@ def _storage_lines(status: dict[str, Any]) -> list[str]:
     if differing := status.get("differing"):
         lines.append(f"DIFFERING    {differing}: see `pilotfish documents repair --help`")
     for difference in status.get("differences", ()):
-        line = "differs      {document}: entries only here {only_here}, only at {peer} {only_there}"
-        if difference.get("unsendable"):
-            line += "; damaged or erased here {unsendable}"
-        lines.append(line.format_map(difference))
+        counts = f"only here {difference['only_here']}, only at {difference['peer']} {difference['only_there']}"
+        if difference["unsendable"]:
+            counts += f"; damaged or erased here {difference['unsendable']}"
+        lines.append(f"differs      {difference['document']}: entries {counts}")
     if len(status.get("servers", ())) > 1:
         lines.append(f"servers      {', '.join(map(str, status['servers']))} partitions")
     return lines
 
 
-def _describe(status: dict[str, Any]) -> str:
+def _describe(status: ReplicaStatus) -> str:
     lag = "no recent changes" if status["lag_ms"] is None else f"{status['lag_ms']:.1f} ms at p99"
     lines = [
         f"replica      {status['replica']} in {status['region']}",

@@ -4,7 +4,7 @@ import argparse
 import json
 import sys
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 from rich.console import Group, RenderableType
@@ -15,6 +15,8 @@ from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
 from agent.core.text import plural
+from agent.fleet.coordinator.api.responses import Agent, Ordered, Resigned, Status
+from agent.fleet.coordinator.console.overview import FleetHealth, Overview, ScopeHealth
 
 STATE_COLOURS: Final = {"healthy": "green", "degraded": "yellow", "failing": "red", "off": "dim"}
 
@@ -43,18 +45,19 @@ def run(args: argparse.Namespace) -> int:
 
 
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.get("/v1/status")
-    found["health"] = None
+    found, sent = coordinator.get("/v1/status", Status)
+    health = sent["health"] = None
     if found["leader"]:
         try:
-            found["health"] = coordinator.get("/v1/overview")["health"]
+            overview = coordinator.get("/v1/overview", Overview)
+            health, sent["health"] = overview.value["health"], overview.sent["health"]
         except CoordinatorError as error:
             print(f"pilotfish fleet status: health is unknown: {plain(str(error))}", file=sys.stderr)
-    text.print_result(args.json, found, lambda: Group(_replicas(found), *_health(found["health"])))
+    text.print_result(args.json, sent, lambda: Group(_replicas(found), *_health(health)))
     return 0 if found["leader"] else 1
 
 
-def _health(health: dict[str, Any] | None) -> list[RenderableType]:
+def _health(health: FleetHealth | None) -> list[RenderableType]:
     if health is None:
         return []
     components = text.columns("component", "state", "summary", "problems")
@@ -66,14 +69,14 @@ def _health(health: dict[str, Any] | None) -> list[RenderableType]:
     listed = {"target", *(one["title"] for one in health["components"])}
     others = [
         Text(plain(f"{one['source']}: {one['text']}"), style=STATE_COLOURS[one["state"]])
-        for one in health.get("problems", ())
+        for one in health["problems"]
         if one["source"] not in listed
     ]
     verdict = Text(f"the fleet is {health['status']}", style=STATE_COLOURS.get(health["status"], ""))
     return ["", components, "", _targets(health["scopes"]), "", *missed, *others, verdict]
 
 
-def _targets(scopes: list[dict[str, Any]]) -> RenderableType:
+def _targets(scopes: list[ScopeHealth]) -> RenderableType:
     fleet = scopes[0]["readings"].values()
     table = text.columns("", *(one["title"] for one in fleet))
     table.add_row("target", *(one["target_text"] for one in fleet))
@@ -89,7 +92,7 @@ def _targets(scopes: list[dict[str, Any]]) -> RenderableType:
     return table
 
 
-def _replicas(found: dict[str, Any]) -> RenderableType:
+def _replicas(found: Status) -> RenderableType:
     table = text.columns("replica", "role", "answers", "address", "since", "build")
     for row in found["replicas"]:
         table.add_row(
@@ -111,7 +114,7 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
     def render() -> RenderableType:
         table = text.columns("agent", "state", "region", "zone", "last report", "admin", "version", right=("last report",))
-        for row in rows:
+        for row, _ in rows:
             state = "draining" if row["draining"] and row["state"] == "alive" else row["state"]
             table.add_row(
                 Text(plain(row["id"])),
@@ -124,17 +127,17 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
             )
         return Group(table, Text(plural(len(rows), "agent")))
 
-    text.print_result(args.json, rows, render)
+    text.print_result(args.json, [row.sent for row in rows], render)
     return 0
 
 
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    row = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}")
-    text.print_result(args.json, row, lambda: Text("\n".join(map(plain, _flatten(row)))))
+    sent = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}", Agent).sent
+    text.print_result(args.json, sent, lambda: Text("\n".join(map(plain, _flatten(sent)))))
     return 0
 
 
-def _flatten(value: Any, path: str = "") -> list[str]:
+def _flatten(value: object, path: str = "") -> list[str]:
     """Flatten a document into lines of path and value."""
     if isinstance(value, dict):
         return [line for key, inner in value.items() for line in _flatten(inner, f"{path}.{key}" if path else str(key))]
@@ -142,26 +145,24 @@ def _flatten(value: Any, path: str = "") -> list[str]:
 
 
 def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain") for name in args.agent]
-    lines = (f"{plain(row['id'])} is draining and will exit" for row in found)
-    text.print_result(args.json, found, lambda: "\n".join(lines))
+    found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain", Ordered) for name in args.agent]
+    lines = (f"{plain(row['id'])} is draining and will exit" for row, _ in found)
+    text.print_result(args.json, [row.sent for row in found], lambda: "\n".join(lines))
     return 0
 
 
 def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    for event in coordinator.events(f"/v1/events?recent={args.recent}"):
-        if "kind" not in event:
-            continue  # a gap marker
+    for event, sent in coordinator.events(f"/v1/events?recent={args.recent}"):
         at = datetime.fromtimestamp(event["at"]).isoformat(" ", "seconds")
         line = plain(f"{at} {event['kind']:7} {event['subject']}: {event['text']}")
-        print(json.dumps(event) if args.json else line, flush=True)
+        print(json.dumps(sent) if args.json else line, flush=True)
     return 0
 
 
 def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.post("/v1/leader/resign")
+    found, sent = coordinator.post("/v1/leader/resign", Resigned)
     message = f"{plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader"
-    text.print_result(args.json, found, lambda: message)
+    text.print_result(args.json, sent, lambda: message)
     return 0
 
 

@@ -3,10 +3,10 @@
 import argparse
 import sys
 
-import msgspec
 from rich.console import Group
 
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.agent_status import AgentStatus
 from agent.cli.cluster_text import columns, print_result
 from agent.cli.consensus_text import size
 from agent.cli.escaping import plain
@@ -21,14 +21,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        report = msgspec.convert(Admin(args.admin).get("/status"), dict).get("network")
-        if report is None:
+        agent, sent = Admin(args.admin).get("/status", AgentStatus)
+        if (status := agent["network"]) is None:
             raise AdminError(f"the agent at {args.admin} is not a gateway: it has no `network.bind`")
-        status = msgspec.convert(report, GatewayStatus)
-    except (AdminError, msgspec.ValidationError) as error:
+    except AdminError as error:
         print(f"pilotfish network: {error}", file=sys.stderr)
         return 1
-    print_result(args.json, report, lambda: _render(status))
+    print_result(args.json, sent["network"], lambda: _render(status))
     return int(any(problem.severe for problem in status.problems))
 
 

@@ -5,18 +5,21 @@ import json
 import os
 import sys
 from contextlib import suppress
-from typing import Any
+from http.client import HTTPResponse
 from urllib.parse import quote, urlencode
 
 from rich.table import Table
 from rich.text import Text
 
+from agent.cache.objects.responses import HotListing, Objects, ObjectsPurged, ObjectWritten
 from agent.cli import cluster_text as text
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, agent_request
 from agent.cli.argument_types import read_value
 from agent.cli.escaping import plain
+from agent.cli.responses import Response
 from agent.cli.unmatched import warn, with_nearest
+from agent.runtime.api.errors import ErrorBody
 from pilotfish.address import find_api
 
 
@@ -51,15 +54,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        found = find_api(args.api)
-        api = Admin(f"unix:{found.socket}" if found.socket else found.base)
-        return _COMMANDS[args.command](api, args)
+        return _COMMANDS[args.command](Admin(str(find_api(args.api))), args)
     except (AdminError, OSError, ValueError) as error:
         print(f"pilotfish objects {args.command}: {plain(str(error))}", file=sys.stderr)
         return 1
 
 
-def _ask(api: Admin, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> tuple[Any, bytes]:
+def _ask(
+    api: Admin, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None
+) -> tuple[HTTPResponse, bytes]:
     """Return the response and its body. Raises AdminError for an error status."""
     try:
         with agent_request(api.address, method, path, body, headers or {}) as response:
@@ -68,11 +71,18 @@ def _ask(api: Admin, method: str, path: str, body: bytes | None = None, headers:
         raise AdminError(f"{api.address}: {error} (set the address with --api or $PILOTFISH_API)") from error
     if response.status >= 400:
         try:
-            problem = json.loads(payload)
-            raise AdminError(f"{problem['error']}: {problem['detail']}")
-        except ValueError, KeyError, TypeError:
+            problem = api.read(path, payload, ErrorBody).value
+        except AdminError:
             raise AdminError(f"{method} {path}: {response.status}") from None
+        raise AdminError(f"{problem['error']}: {problem['detail']}")
     return response, payload
+
+
+def _call[T](
+    api: Admin, method: str, path: str, kind: type[T], body: bytes | None = None, headers: dict[str, str] | None = None
+) -> Response[T]:
+    _, payload = _ask(api, method, path, body, headers)
+    return api.read(path, payload, kind)
 
 
 def _object_path(args: argparse.Namespace) -> str:
@@ -80,12 +90,12 @@ def _object_path(args: argparse.Namespace) -> str:
 
 
 def _status(api: Admin, args: argparse.Namespace) -> int:
-    found = json.loads(_ask(api, "GET", "/v1/objects")[1])
-    text.print_result(args.json, found, lambda: _table(found))
+    found, sent = _call(api, "GET", "/v1/objects", Objects)
+    text.print_result(args.json, sent, lambda: _table(found))
     return 0
 
 
-def _table(found: dict[str, Any]) -> Table:
+def _table(found: Objects) -> Table:
     title = f"{found['entries']} objects, {found['used_bytes']:,} of {found['size_bytes']:,} B ({found['policy']})"
     for tier in found["tiers"]:
         state = "healthy" if tier["available"] and tier["writable"] else "read-only" if tier["available"] else "UNAVAILABLE"
@@ -104,12 +114,12 @@ def _table(found: dict[str, Any]) -> Table:
 
 
 def _hot(api: Admin, args: argparse.Namespace) -> int:
-    found = json.loads(_ask(api, "GET", f"/v1/hot?limit={args.limit}")[1])
-    text.print_result(args.json, found, lambda: _hot_table(found))
+    found, sent = _call(api, "GET", f"/v1/hot?limit={args.limit}", HotListing)
+    text.print_result(args.json, sent, lambda: _hot_table(found))
     return 0
 
 
-def _hot_table(found: dict[str, Any]) -> Table:
+def _hot_table(found: HotListing) -> Table:
     title = f"{found['hot']} hot: at least {found['rate']:g} reads per second across the fleet"
     table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
     for name in ("namespace", "key"):
@@ -135,19 +145,19 @@ def _put(api: Admin, args: argparse.Namespace) -> int:
     value = read_value(args.value)
     _check_namespace(api, args)
     query = urlencode({name: value for name, value in (("ttl", args.ttl), ("tags", args.tags)) if value})
-    _, payload = _ask(api, "PUT", f"{_object_path(args)}{'?' + query if query else ''}", value, {"Content-Type": args.content_type})
-    return _print_write_result(args, json.loads(payload))
+    path = f"{_object_path(args)}{'?' + query if query else ''}"
+    return _print_write_result(args, *_call(api, "PUT", path, ObjectWritten, value, {"Content-Type": args.content_type}))
 
 
 def _delete(api: Admin, args: argparse.Namespace) -> int:
     if _check_namespace(api, args) and _is_missing(api, args):
         warn("objects delete", f"found no object {args.key!r} in {args.namespace!r}")
-    return _print_write_result(args, json.loads(_ask(api, "DELETE", _object_path(args))[1]))
+    return _print_write_result(args, *_call(api, "DELETE", _object_path(args), ObjectWritten))
 
 
-def _print_write_result(args: argparse.Namespace, found: dict[str, Any]) -> int:
+def _print_write_result(args: argparse.Namespace, found: ObjectWritten, sent: object) -> int:
     if args.json:
-        print(json.dumps(found))
+        print(json.dumps(sent))
     else:
         print(
             f"{found['version']} in {', '.join(found['stored']) or 'no layer'}"
@@ -159,7 +169,7 @@ def _print_write_result(args: argparse.Namespace, found: dict[str, Any]) -> int:
 def _check_namespace(api: Admin, args: argparse.Namespace) -> bool:
     """Warn and return False if it is unknown. A namespace needs no declaration, so other agents and the tiers may still have it."""
     try:
-        known = json.loads(_ask(api, "GET", "/v1/objects")[1])["namespaces"]
+        known = _call(api, "GET", "/v1/objects", Objects).value["namespaces"]
     except AdminError:
         return True  # the caller's role may not allow the listing
     is_first = args.command == "put" and not known
@@ -178,11 +188,11 @@ def _is_missing(api: Admin, args: argparse.Namespace) -> bool:
 def _purge(api: Admin, args: argparse.Namespace) -> int:
     query = "all=true" if args.all else urlencode({"tag": args.tag})
     is_known = _check_namespace(api, args)
-    found = json.loads(_ask(api, "DELETE", f"/v1/objects/{quote(args.namespace, safe='')}?{query}")[1])
+    found, sent = _call(api, "DELETE", f"/v1/objects/{quote(args.namespace, safe='')}?{query}", ObjectsPurged)
     if is_known and args.tag and not found["purged_here"]:
         warn("objects purge", f"no object in this agent's memory has the tag {args.tag!r}")
     if args.json:
-        print(json.dumps(found))
+        print(json.dumps(sent))
     else:
         print(
             f"purged; {found['purged_here']} were in this agent's memory"

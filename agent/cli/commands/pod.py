@@ -116,7 +116,7 @@ def _await(args: argparse.Namespace) -> int:
     deadline = time.monotonic() + args.timeout
     while True:
         try:
-            Admin(args.admin).get("/readyz/outbound")
+            Admin(args.admin).call("GET", "/readyz/outbound")
             return 0
         except AdminError as error:
             if time.monotonic() >= deadline:
@@ -130,7 +130,7 @@ def _leave(args: argparse.Namespace) -> int:
     from agent.cli.admin_client import Admin, AdminError
 
     try:
-        Admin(args.admin).post("/withdraw", {})
+        Admin(args.admin).call("POST", "/withdraw", {})
     except AdminError as error:
         print(f"pilotfish pod leave: {error}", file=sys.stderr)
         return 1

@@ -3,11 +3,12 @@
 import argparse
 import json
 import sys
-from typing import Any
 
+from agent.admin.responses import Purged
 from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn
+from agent.core.statuses import UpstreamStatus
 
 SELECTORS = {
     "prefix": "every URL that starts with this",
@@ -37,12 +38,12 @@ def run(args: argparse.Namespace) -> int:
     body |= {"cluster": False} if args.local else {"wait": WAIT}
     admin = Admin(args.admin)
     try:
-        result = admin.post("/cache/purge", body)
+        result, sent = admin.post("/cache/purge", Purged, body)
     except AdminError as error:
         print(f"pilotfish purge: {plain(str(error))}", file=sys.stderr)
         return 1
     unconfirmed = [*result.get("missing", ()), *result.get("unreachable", ())]
-    print(json.dumps(result) if args.json else _describe(result, unconfirmed))
+    print(json.dumps(sent) if args.json else _describe(result, unconfirmed))
     problem = _unknown_service(admin, args.service) if args.service is not None and not result["purged"] else ""
     if problem:
         print(f"pilotfish purge: {plain(problem)}", file=sys.stderr)
@@ -55,7 +56,7 @@ def run(args: argparse.Namespace) -> int:
 def _unknown_service(admin: Admin, name: str) -> str:
     """Describe the mistake if the agent has no such service."""
     try:
-        known = sorted(row["name"] for row in admin.get("/clusters"))
+        known = sorted(row["name"] for row in admin.get("/clusters", list[UpstreamStatus]).value)
     except AdminError:
         return ""  # the token may allow only purges
     if name in (*known, "passthrough"):
@@ -63,7 +64,7 @@ def _unknown_service(admin: Admin, name: str) -> str:
     return f"this agent has no service {name!r}; it has: {', '.join(known) or 'none'}"
 
 
-def _describe(result: dict[str, Any], unconfirmed: list[str]) -> str:
+def _describe(result: Purged, unconfirmed: list[str]) -> str:
     line = f"{result['purged']} response(s) {'marked stale' if result['soft'] else 'purged'} on this agent"
     if result.get("expected_acks", 1) > 1:
         line += f"; {result['acked']} of {result['expected_acks']} agents confirmed"

@@ -3,7 +3,6 @@
 import argparse
 import sys
 from datetime import datetime
-from typing import Any
 
 from rich.console import Group, RenderableType
 from rich.text import Text
@@ -14,7 +13,7 @@ from agent.cli.coordinator_client import Coordinator, CoordinatorError
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn
 from agent.core.text import plural
-from agent.fleet.control.core.rollout_text import warnings_of
+from agent.fleet.coordinator.rollouts.responses import RestartStatus, RolloutStatus
 
 ACTIONS = {
     "pause": "hold the current traffic split",
@@ -74,29 +73,29 @@ def run(args: argparse.Namespace) -> int:
         if args.command == "status":
             return _status(coordinator, args)
         if args.command == "start":
-            found = coordinator.call("PUT", f"/v1/rollouts/{args.service}", _plan(args))
-            if found.get("declared_by"):
+            found, sent = coordinator.call("PUT", f"/v1/rollouts/{args.service}", RolloutStatus, _plan(args))
+            if found["declared_by"]:
                 warn("rollout start", plain(f"{found['declared_by']} overrides this command's options"))
         else:
-            found = coordinator.post(f"/v1/rollouts/{args.service}/{args.command}")
-        text.print_result(args.json, found, lambda: _one(found))
+            found, sent = coordinator.post(f"/v1/rollouts/{args.service}/{args.command}", RolloutStatus)
+        text.print_result(args.json, sent, lambda: _one(found))
         return 0
     except CoordinatorError as error:
         print(f"pilotfish rollout {args.command}: {plain(str(error))}", file=sys.stderr)
         return 1
 
 
-def _plan(args: argparse.Namespace) -> dict[str, Any]:
-    plan: dict[str, Any] = {"to": args.to, "strategy": "blue-green" if args.blue_green else "canary"}
+def _plan(args: argparse.Namespace) -> dict[str, object]:
+    plan: dict[str, object] = {"to": args.to, "strategy": "blue-green" if args.blue_green else "canary"}
     if args.steps:
         plan["steps"] = [part.strip() for part in args.steps.split(",")]
     plan.update(_given(args, "step_for", "step_max", "tolerance", "slow", "sticky", "on_failure", "requests_min", "warm_up", "window"))
     return plan
 
 
-def _given(args: argparse.Namespace, *names: str) -> dict[str, Any]:
+def _given(args: argparse.Namespace, *names: str) -> dict[str, object]:
     """Return the options that were given, with plain numbers converted."""
-    found = {}
+    found: dict[str, object] = {}
     for name in names:
         value = getattr(args, name)
         if value is not None:
@@ -107,10 +106,10 @@ def _given(args: argparse.Namespace, *names: str) -> dict[str, Any]:
 
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.service:
-        found = coordinator.get(f"/v1/rollouts/{args.service}")
-        text.print_result(args.json, found, lambda: _one(found))
+        found, sent = coordinator.get(f"/v1/rollouts/{args.service}", RolloutStatus)
+        text.print_result(args.json, sent, lambda: _one(found))
         return 0
-    rows = coordinator.get("/v1/rollouts")
+    rows, sent = coordinator.get("/v1/rollouts", list[RolloutStatus])
 
     def shown() -> RenderableType:
         table = text.columns("service", "to", "phase", "share", "step", "now", right=("share",))
@@ -121,15 +120,15 @@ def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
                 row["phase"],
                 f"{row['share']:.1%}",
                 f"{row['step']}/{row['steps']}",
-                Text("\n".join(map(plain, [row["now"], *warnings_of(row["missing"], row["unreachable"], row["refused"])]))),
+                Text("\n".join(map(plain, [row["now"], *row["warnings"]]))),
             )
         return table if rows else Text("no rollouts")
 
-    text.print_result(args.json, rows, shown)
+    text.print_result(args.json, sent, shown)
     return 0
 
 
-def _one(row: dict[str, Any]) -> RenderableType:
+def _one(row: RolloutStatus) -> RenderableType:
     evidence = row["evidence"]
     lines = [
         f"{row['service']} -> {row['to']}: {row['phase']}, {row['share']:.1%} of the requests, step {row['step']} of {row['steps']}",
@@ -138,7 +137,7 @@ def _one(row: dict[str, Any]) -> RenderableType:
             f"  {row['requests']} requests evaluated in this step; regression scores: errors {evidence['errors']}, latency "
             f"{evidence['slow']} (fails at {evidence['threshold']})"
         ),
-        *(f"  {warning}" for warning in warnings_of(row["missing"], row["unreachable"], row["refused"])),
+        *(f"  {warning}" for warning in row["warnings"]),
     ]
     for one in row["history"]:
         at = datetime.fromtimestamp(one["at"]).isoformat(" ", "seconds")
@@ -148,14 +147,14 @@ def _one(row: dict[str, Any]) -> RenderableType:
 
 def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.do is None:
-        found = coordinator.get("/v1/restart")
+        found, sent = coordinator.get("/v1/restart", RestartStatus)
     elif args.do == "start":
         plan = _given(args, "region", "zone", "at_once", "back_within", "settle")
         if args.agents:
             plan["agents"] = [name.strip() for name in args.agents.split(",")]
-        found = coordinator.call("PUT", "/v1/restart", plan)
+        found, sent = coordinator.call("PUT", "/v1/restart", RestartStatus, plan)
     else:
-        found = coordinator.post(f"/v1/restart/{args.do}")
+        found, sent = coordinator.post(f"/v1/restart/{args.do}", RestartStatus)
 
     def shown() -> RenderableType:
         lines = [f"{found['phase']}: {found['done']} of {plural(found['total'], 'agent')} restarted", found["reason"]]
@@ -165,5 +164,5 @@ def _restart(coordinator: Coordinator, args: argparse.Namespace) -> int:
         ]
         return Group(*(Text(plain(line)) for line in lines if line))
 
-    text.print_result(args.json, found, shown)
+    text.print_result(args.json, sent, shown)
     return 1 if found["phase"] == "failed" else 0

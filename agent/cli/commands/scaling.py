@@ -4,9 +4,9 @@ import argparse
 import json
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import yaml
@@ -15,11 +15,13 @@ from rich.text import Text
 
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
-from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.cli.coordinator_client import Coordinator, CoordinatorError, Policy
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn, with_nearest
 from agent.core.text import plural
 from agent.fleet.assignments import assign
+from agent.fleet.coordinator.scaling.policy import ScalingDecision
+from agent.fleet.coordinator.scaling.responses import CapacityPlan, Scaling, ScalingGone
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -60,79 +62,77 @@ def _path(args: argparse.Namespace, rest: str = "") -> str:
 
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.service is None:
-        found = coordinator.get("/v1/scaling")
-        text.print_result(args.json, found, lambda: _all(found))
+        found, sent = coordinator.get("/v1/scaling", list[Scaling])
+        text.print_result(args.json, sent, lambda: _all(found))
     else:
-        one = coordinator.get(_path(args))
-        text.print_result(args.json, one, lambda: _one(one))
+        one, sent = coordinator.get(_path(args), Scaling)
+        text.print_result(args.json, sent, lambda: _one(one))
     return 0
 
 
-def _all(found: list[dict[str, Any]]) -> RenderableType:
+def _all(found: list[Scaling]) -> RenderableType:
     if not found:
         return Text("no service is autoscaled: start with `pilotfish scaling set SERVICE max_replicas=10`")
     table = text.columns("service", "replicas", "recommended", "load", "prepared for", "enabled", "price per hour")
     for row in found:
-        stats = (row["current"], row["replicas"], _number(row["load"]), _number(row["predicted_load"]))
-        enabled = "yes" if row["apply"] else "dry run"
-        table.add_row(Text(plain(row["service"])), *map(str, stats), enabled, _number(row["price_hour"]))
+        stats = (row.current, row.replicas, _number(row.load), _number(row.predicted_load))
+        enabled = "yes" if row.apply else "dry run"
+        table.add_row(Text(plain(row.service)), *map(str, stats), enabled, _number(row.price_hour))
     return table
 
 
-def _one(row: dict[str, Any]) -> RenderableType:
-    error_line = f"error: {plain(row['problem'])}" if row["problem"] else ""
-    if row.get("overridden_by"):
-        return Text(plain(f"{row['service']}: {row['overridden_by']} overrides this policy"))
-    if not row["at"]:
-        return Text(error_line or f"{plain(row['service'])}: no decision yet")
-    mode = "enabled" if row["apply"] else "dry run"
-    lines = [f"{row['service']}: {plural(row['current'], 'replica')}, {row['replicas']} recommended ({mode})"]
-    lines += [f"  {reason}" for reason in row["reasons"]]
-    if row.get("declared_by"):
-        lines.append(f"  the policy is {row['declared_by']}")
-    if row["pools"]:
-        lines.append(
-            f"  on {', '.join((f'{name}: {count}' for name, count in row['pools'].items()))}, at {_number(row['price_hour'])} per hour"
-        )
-    if row["spot"]:
-        risk = f"{row['spot']:.0%} of the capacity is spot: expect {row['preemptions_per_hour']:.2g} replica interruptions per hour"
+def _one(row: Scaling) -> RenderableType:
+    error_line = f"error: {plain(row.problem)}" if row.problem else ""
+    if row.overridden_by:
+        return Text(plain(f"{row.service}: {row.overridden_by} overrides this policy"))
+    if not row.at:
+        return Text(error_line or f"{plain(row.service)}: no decision yet")
+    mode = "enabled" if row.apply else "dry run"
+    lines = [f"{row.service}: {plural(row.current, 'replica')}, {row.replicas} recommended ({mode})"]
+    lines += [f"  {reason}" for reason in row.reasons]
+    if row.declared_by:
+        lines.append(f"  the policy is {row.declared_by}")
+    if row.pools:
+        lines.append(f"  on {', '.join((f'{name}: {count}' for name, count in row.pools.items()))}, at {_number(row.price_hour)} per hour")
+    if row.spot:
+        risk = f"{row.spot:.0%} of the capacity is spot: expect {row.preemptions_per_hour:.2g} replica interruptions per hour"
         lines.append(f"  {risk}; all spot replicas can be interrupted at once")
     return Text("\n".join([*map(plain, lines), *([error_line] if error_line else [])]))
 
 
 def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.get(_path(args))["history"]
-    text.print_result(args.json, found, lambda: _decisions(found))
+    found, sent = coordinator.get(_path(args), Scaling)
+    text.print_result(args.json, sent["history"], lambda: _decisions(found.history))
     return 0
 
 
-def _decisions(found: list[dict[str, Any]]) -> RenderableType:
+def _decisions(found: Sequence[ScalingDecision]) -> RenderableType:
     table = text.columns("when", "replicas", "done", "why")
     for row in found:
-        done = plain(row["error"]) or ("yes" if row["applied"] else "dry run")
-        table.add_row(_clock(row["at"]), f"{row['before']} → {row['replicas']}", done, Text(plain("; ".join(row["reasons"]))))
+        done = plain(row.error) or ("yes" if row.applied else "dry run")
+        table.add_row(_clock(row.at), f"{row.before} → {row.replicas}", done, Text(plain("; ".join(row.reasons))))
     return table if found else Text("no decision yet")
 
 
 def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.get(_path(args, "/plan"))
-    text.print_result(args.json, found, lambda: _hours(found))
+    found, sent = coordinator.get(_path(args, "/plan"), CapacityPlan)
+    text.print_result(args.json, sent, lambda: _hours(found))
     return 0
 
 
-def _hours(found: dict[str, Any]) -> RenderableType:
+def _hours(found: CapacityPlan) -> RenderableType:
     table = text.columns("from", "load: low", "expected", "high", "replicas", "price per hour")
     for row in found["hours"]:
-        replicas = "–".join(str(count) for count in (row["replicas"] or ())[::2])
-        price = "–".join(_number(one) for one in (row["price_hour"] or ())[::2])
-        table.add_row(_clock(row["at"]), *map(_number, row["load"]), replicas, price)
+        replicas = "–".join(str(count) for count in (row.replicas or ())[::2])
+        price = "–".join(_number(one) for one in (row.price_hour or ())[::2])
+        table.add_row(_clock(row.at), *map(_number, row.load), replicas, price)
     if not found["hours"]:
         return Text(plain(found["why"]))
     return Group(table, Text("low and high are the 10th and 90th percentiles of the load forecast"))
 
 
 def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    def changed(policy: dict[str, Any]) -> None:
+    def changed(policy: Policy) -> None:
         for assignment in args.change:
             try:
                 assign(policy, assignment)
@@ -145,15 +145,15 @@ def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
             if not isinstance(policy, dict):
                 raise CoordinatorError(f"{args.file}: found no mapping, expected a policy")
             changed(policy)
-            found = coordinator.call("PUT", _path(args), policy)
+            found, sent = coordinator.call("PUT", _path(args), Scaling, policy)
         else:
-            found = coordinator.change(_path(args), lambda: _known(coordinator, args), changed)
+            found, sent = coordinator.change(_path(args), Scaling, lambda: _known(coordinator, args), changed)
     except (OSError, UnicodeDecodeError, yaml.YAMLError) as error:
         raise CoordinatorError(f"cannot read the policy: {error}") from None
-    text.print_result(args.json, found, lambda: Text(json.dumps(found["policy"], indent=2)))
-    if found.get("overridden_by"):
-        warn("scaling set", plain(f"the policy is set, but {found['overridden_by']} overrides it"))
-    if not found["policy"].get("kubernetes"):  # its pods need not name the service
+    text.print_result(args.json, sent, lambda: Text(json.dumps(found.policy, indent=2)))
+    if found.overridden_by:
+        warn("scaling set", plain(f"the policy is set, but {found.overridden_by} overrides it"))
+    if not found.policy.get("kubernetes"):  # its pods need not name the service
         with suppress(CoordinatorError):
             _warn_if_unreported(coordinator, args.service)
     return 0
@@ -161,7 +161,7 @@ def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 def _warn_if_unreported(coordinator: Coordinator, service: str) -> None:
     reported: set[str] = set()
-    for agent in coordinator.agents():
+    for agent, _ in coordinator.agents():
         sections = agent["sections"]
         replica = sections.get("replica") or {}
         reported.update(name.partition(":")[0] for name in sections.get("services") or ())
@@ -173,11 +173,9 @@ def _warn_if_unreported(coordinator: Coordinator, service: str) -> None:
     warn("scaling set", with_nearest(f"the policy is set, but no agent reports a service {service!r}", service, reported - {""}))
 
 
-def _known(coordinator: Coordinator, args: argparse.Namespace) -> dict[str, Any]:
+def _known(coordinator: Coordinator, args: argparse.Namespace) -> Policy:
     try:
-        policy = coordinator.get(_path(args))["policy"]
-        assert isinstance(policy, dict)
-        return policy
+        return coordinator.get(_path(args), Scaling).value.policy
     except CoordinatorError as error:
         if error.status != 404:
             raise
@@ -185,14 +183,14 @@ def _known(coordinator: Coordinator, args: argparse.Namespace) -> dict[str, Any]
 
 
 def _wake(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.post(_path(args, "/wake"))
-    text.print_result(args.json, found, lambda: Text(f"{plain(args.service)} will be scaled up if it has no replicas"))
+    sent = coordinator.post(_path(args, "/wake"), Scaling).sent
+    text.print_result(args.json, sent, lambda: Text(f"{plain(args.service)} will be scaled up if it has no replicas"))
     return 0
 
 
 def _remove(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.call("DELETE", _path(args))
-    text.print_result(args.json, found, lambda: Text(f"{plain(args.service)} is no longer autoscaled"))
+    sent = coordinator.call("DELETE", _path(args), ScalingGone).sent
+    text.print_result(args.json, sent, lambda: Text(f"{plain(args.service)} is no longer autoscaled"))
     return 0
 
 

@@ -4,7 +4,7 @@ import argparse
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Literal
 from urllib.parse import quote
 
 from rich.console import Group, RenderableType
@@ -12,9 +12,10 @@ from rich.text import Text
 
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
-from agent.cli.coordinator_client import Coordinator, CoordinatorError
+from agent.cli.coordinator_client import Coordinator, CoordinatorError, Policy
 from agent.cli.escaping import plain
 from agent.cli.unmatched import warn, with_nearest
+from agent.fleet.coordinator.shards.responses import KeyView, OwnerOverrides, PlanView, ShardSet, ShardSets
 
 ROWS_MAX = 40
 """Maximum slices or moves shown. `--json` lists all."""
@@ -72,20 +73,21 @@ def _path(args: argparse.Namespace, rest: str = "") -> str:
 
 def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.set is None:
-        found = coordinator.get("/v1/shards")
-        text.print_result(args.json, found, lambda: _sets(found))
+        sets, sent = coordinator.get("/v1/shards", ShardSets)
+        text.print_result(args.json, sent, lambda: _sets(sets))
         return 0
-    found = coordinator.get(_path(args, f"?key={quote(args.of, safe='')}" if args.of is not None else ""))
-    text.print_result(args.json, found, lambda: _key(found) if args.of is not None else _set(found))
+    found, sent = coordinator.get(_path(args, f"?key={quote(args.of, safe='')}" if args.of is not None else ""), ShardSet)
+    text.print_result(args.json, sent, lambda: _key(found["key"]) if "key" in found else _set(found))
     return 0
 
 
-def _sets(found: dict[str, Any]) -> RenderableType:
+def _sets(found: ShardSets) -> RenderableType:
     table = text.columns("set", "mode", "owners", "slices", "moving", "pinned slots", "hottest / mean", "version")
     for row in found["sets"]:
         values = (row["owners"], row["slices"], row["moving"], row["pinned"], f"{row['imbalance']:.2f}", row["version"])
         table.add_row(Text(plain(row["name"])), row["mode"], *map(str, values))
-    overrides = [f"{kind}: {', '.join(map(plain, found[kind]))}" for kind in ("drained", "removed") if found[kind]]
+    excluded = {"drained": found["drained"], "removed": found["removed"]}
+    overrides = [f"{kind}: {', '.join(map(plain, agents))}" for kind, agents in excluded.items() if agents]
     warnings = [plain(f"{row['name']}: {warning}") for row in found["sets"] for warning in row["warnings"]]
     notes = overrides + warnings
     if not notes and not found["sets"]:
@@ -93,20 +95,20 @@ def _sets(found: dict[str, Any]) -> RenderableType:
     return Group(table, Text("\n".join(notes)))
 
 
-def _key(found: dict[str, Any]) -> RenderableType:
-    return Text(f"slot {found['key']['slot']}: {', '.join(map(plain, found['key']['owners'])) or 'none'}")
+def _key(key: KeyView) -> RenderableType:
+    return Text(f"slot {key['slot']}: {', '.join(map(plain, key['owners'])) or 'none'}")
 
 
-def _set(found: dict[str, Any]) -> RenderableType:
+def _set(found: ShardSet) -> RenderableType:
     owners = text.columns("owner", "state", "zone", "address", "slices", "keys", "load", "requests/s")
-    for one in found["members"]:
-        is_down = not one["up"] and one["state"] in ("alive", "suspect")
-        state = one["state"] + (", application down" if is_down else "") + (", canary" if one.get("is_canary") else "")
-        stats = (str(one["slices"]), f"{one['keys']:.1%}", f"{one['load']:.1%}", f"{one['requests_per_s']:.1f}")
-        owners.add_row(Text(plain(one["id"])), state, plain(one["zone"]), plain(one["address"]), *stats)
+    for member in found["members"]:
+        is_down = not member["up"] and member["state"] in ("alive", "suspect")
+        state = member["state"] + (", application down" if is_down else "") + (", canary" if member["is_canary"] else "")
+        stats = (str(member["slices"]), f"{member['keys']:.1%}", f"{member['load']:.1%}", f"{member['requests_per_s']:.1f}")
+        owners.add_row(Text(plain(member["id"])), state, plain(member["zone"]), plain(member["address"]), *stats)
     slices = text.columns("slots", "owner", "moving to", "generation", "load")
     hot = sorted(found["slices"], key=lambda one: (not one["to"], -one["load"]))[:ROWS_MAX]
-    for one in sorted(hot, key=lambda one: int(one["start"])):
+    for one in sorted(hot, key=lambda one: one["start"]):
         names = (plain(", ".join(one["owners"]) or "none"), plain(", ".join(one["to"])))
         slices.add_row(f"{one['start']}-{one['end'] - 1}", *names, str(one["generation"]), f"{one['load']:.2%}")
     head = f"{found['name']}: {found['mode']}, version {found['version']}, the hottest owner has {found['imbalance']:.2f} times the mean"
@@ -126,18 +128,19 @@ def _set(found: dict[str, Any]) -> RenderableType:
 
 
 def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.post(_path(args, "/plan")) if args.apply else coordinator.get(_path(args, "/plan"))
-    text.print_result(args.json, found, lambda: _moves(found))
+    path = _path(args, "/plan")
+    found, sent = coordinator.post(path, PlanView) if args.apply else coordinator.get(path, PlanView)
+    text.print_result(args.json, sent, lambda: _moves(found))
     return 0
 
 
-def _moves(found: dict[str, Any]) -> RenderableType:
+def _moves(found: PlanView) -> RenderableType:
     parts: list[RenderableType] = [Text(plain(found["reason"]))]
     if found["moves"]:
         table = text.columns("slots", "from", "to", "load", "reason")
         for move in found["moves"][:ROWS_MAX]:
-            names = (plain(", ".join(move["before"]) or "none"), plain(", ".join(move["after"])))
-            table.add_row(f"{move['start']}-{move['end'] - 1}", *names, f"{move['load']:.2%}", plain(move["reason"]))
+            names = (plain(", ".join(move.before) or "none"), plain(", ".join(move.after)))
+            table.add_row(f"{move.start}-{move.end - 1}", *names, f"{move.load:.2%}", plain(move.reason))
         parts.append(table)
     if len(found["moves"]) > ROWS_MAX:
         parts.append(Text(f"and {len(found['moves']) - ROWS_MAX} more moves"))
@@ -148,7 +151,7 @@ def _moves(found: dict[str, Any]) -> RenderableType:
 
 
 def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    body: dict[str, Any] = {"to": args.to}
+    body: dict[str, str | int] = {"to": args.to}
     if args.of is not None:
         body["key"] = args.of
     else:
@@ -156,32 +159,31 @@ def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
         if not first.isdecimal() or not (last or first).isdecimal():
             raise CoordinatorError(f"--slots: found {args.slots!r}, expected a range such as 0-1023")
         body.update(start=int(first), end=int(last or first) + 1)
-    found = coordinator.post(_path(args, "/move"), body)
-    text.print_result(args.json, found, lambda: _moves(found))
+    found, sent = coordinator.post(_path(args, "/move"), PlanView, body)
+    text.print_result(args.json, sent, lambda: _moves(found))
     return 0
 
 
-def _owner(field: str) -> Callable[[Coordinator, argparse.Namespace], int]:
+def _owner(field: Literal["drained", "removed"]) -> Callable[[Coordinator, argparse.Namespace], int]:
     def set_override(coordinator: Coordinator, args: argparse.Namespace) -> int:
-        found = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", {field: not args.undo})
+        found, sent = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", OwnerOverrides, {field: not args.undo})
         state = field if found[field] else f"not {field}"
-        text.print_result(args.json, found, lambda: f"{plain(args.agent)}: {state}")
+        text.print_result(args.json, sent, lambda: f"{plain(args.agent)}: {state}")
         return 0
 
     return set_override
 
 
 def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    def read() -> dict[str, Any]:
+    def read() -> Policy:
         try:
-            known: dict[str, Any] = coordinator.get(_path(args))["policy"]
-            return known
+            return coordinator.get(_path(args), ShardSet).value["policy"]
         except CoordinatorError as error:
             if error.status != 404 or not args.change:
                 raise
             return {}
 
-    def changed(policy: dict[str, Any]) -> None:
+    def changed(policy: Policy) -> None:
         for change in args.change:
             name, equals, value = change.partition("=")
             if not equals:
@@ -191,7 +193,7 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
             else:
                 policy[name] = int(value) if value.removeprefix("-").isdecimal() else value
 
-    found = coordinator.change(_path(args, "/policy"), read, changed) if args.change else read()
+    found = coordinator.change(_path(args, "/policy"), Policy, read, changed).value if args.change else read()
     lines = (f"{name}: {plain(str(value))}" for name, value in found.items())
     text.print_result(args.json, found, lambda: "\n".join(lines))
     if args.change:
@@ -201,8 +203,8 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 
 def _warn_if_ineffective(coordinator: Coordinator, name: str, changes: list[str]) -> None:
-    sets = {row["name"]: row for row in coordinator.get("/v1/shards")["sets"]}
-    source = sets.get(name, {}).get("mode_declared_by")
+    sets = {row["name"]: row for row in coordinator.get("/v1/shards", ShardSets).value["sets"]}
+    source = sets[name]["mode_declared_by"] if name in sets else ""
     if source and any(change.startswith("mode=") and change != f"mode={sets[name]['mode']}" for change in changes):
         warn("shards policy", plain(f"the mode stays {sets[name]['mode']}, because {source} overrides this command"))
     owned = [other for other, row in sets.items() if row["owners"]]
@@ -211,8 +213,8 @@ def _warn_if_ineffective(coordinator: Coordinator, name: str, changes: list[str]
 
 
 def _forgive(coordinator: Coordinator, args: argparse.Namespace) -> int:
-    found = coordinator.post(_path(args, "/forgive"))
-    text.print_result(args.json, found, lambda: _set(found))
+    found, sent = coordinator.post(_path(args, "/forgive"), ShardSet)
+    text.print_result(args.json, sent, lambda: _set(found))
     return 0
 
 

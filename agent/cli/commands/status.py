@@ -4,11 +4,29 @@ import argparse
 import json
 import sys
 import time
-from typing import Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, NotRequired, TypedDict
 
+from agent.admin.responses import Cache, ServiceTotals
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor import dependencies
 from agent.cli.escaping import plain
+from agent.cli.responses import Response
+from agent.core.statuses import EndpointStatus, UpstreamStatus
+from agent.features.consensus.bodies import ConsensusStatus
+
+if TYPE_CHECKING:
+    from rich.console import Group
+
+
+class Snapshot(TypedDict):
+    """Everything that the views show. Each key names an admin route."""
+
+    status: AgentStatus
+    clusters: list[UpstreamStatus]
+    cache: Cache
+    consensus: NotRequired[ConsensusStatus]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -20,9 +38,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     admin = Admin(args.admin)
     try:
-        snapshot = admin.snapshot()
+        snapshot, sent = fetch_snapshot(admin)
         if args.json:
-            print(json.dumps(snapshot, indent=2))
+            print(json.dumps(sent, indent=2))
         elif args.once or not sys.stdout.isatty():
             print("\n".join(lines(snapshot)))
         else:
@@ -31,11 +49,19 @@ def run(args: argparse.Namespace) -> int:
             with Live(table(snapshot), refresh_per_second=4) as view:
                 while True:
                     time.sleep(0.5)
-                    view.update(table(admin.snapshot()))
+                    view.update(table(fetch_snapshot(admin).value))
     except AdminError as error:
         print(f"pilotfish status: {error}", file=sys.stderr)
         return 1
     return 0
+
+
+def fetch_snapshot(admin: Admin) -> Response[Snapshot]:
+    """Raises AdminError."""
+    sent = {name: admin.call("GET", f"/{name}") for name in ("status", "clusters", "cache")}
+    with suppress(AdminError):  # not configured
+        sent["consensus"] = admin.call("GET", "/consensus")
+    return admin.decode("", sent, Snapshot)
 
 
 def hit_ratio(outcomes: dict[str, int]) -> float:
@@ -45,7 +71,7 @@ def hit_ratio(outcomes: dict[str, int]) -> float:
     return hits / lookups if lookups else 0.0
 
 
-def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list[str]:
+def lines(snapshot: Snapshot, names: dict[str, str] | None = None) -> list[str]:
     """Render the snapshot as plain lines. `names` maps endpoint addresses to labels."""
     status, cache = snapshot["status"], snapshot["cache"]
     state = "draining" if status["draining"] else "ready"
@@ -53,11 +79,12 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
         f"agent {status['id']}: {state}, up {status['uptime_s']:.0f} s, cache {cache['entries']} entries {cache['used_bytes']:,} B, "
         f"configuration {status['reload']['generation']} ({status['reload']['result']})"
     ]
-    for name, row in status["services"].items():
-        parts = " ".join(f"{key}={value}" for key, value in row["outcomes"].items())
+    for name, totals in status["services"].items():
+        parts = " ".join(f"{key}={value}" for key, value in totals["outcomes"].items())
+        p50, p99 = _quantiles(totals)
         found.append(
-            f"  {name}: {row['requests']} requests ({parts}), hit ratio {hit_ratio(row['outcomes']):.1%}, "
-            f"p50 {_at_most(row, 'p50')} ms, p99 {_at_most(row, 'p99')} ms, retries {row['retries']}"
+            f"  {name}: {totals['requests']} requests ({parts}), hit ratio {hit_ratio(totals['outcomes']):.1%}, "
+            f"p50 {p50} ms, p99 {p99} ms, retries {totals['retries']}"
         )
     found.extend(_tiers(status))
     found.extend(_objects(status))
@@ -71,9 +98,9 @@ def lines(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> list
     return found
 
 
-def _tiers(status: dict[str, Any]) -> list[str]:
+def _tiers(status: AgentStatus) -> list[str]:
     found = []
-    for tier in status.get("tiers", ()):
+    for tier in status["tiers"]:
         healthy = sum(node["reads"] == node["writes"] == "closed" for node in tier["nodes"])
         failing = "".join(f", {node['address']} {node['reason']}" for node in tier["nodes"] if node["reason"])
         error = f", {tier['problem']}" if tier["problem"] else ""
@@ -81,8 +108,8 @@ def _tiers(status: dict[str, Any]) -> list[str]:
     return found
 
 
-def _objects(status: dict[str, Any]) -> list[str]:
-    row = status.get("objects")
+def _objects(status: AgentStatus) -> list[str]:
+    row = status["objects"]
     if row is None:
         return []
     reads = " ".join(f"{layer}={count}" for layer, count in row["reads"].items())
@@ -90,48 +117,49 @@ def _objects(status: dict[str, Any]) -> list[str]:
     return [f"  objects: {row['entries']} of {row['used_bytes']:,} B, reads {reads or 'none'}, {row['queued']} writes queued{lost}"]
 
 
-def _at_most(row: dict[str, Any], quantile: str) -> str:
-    value = row.get(f"{quantile}_ms_at_most", 0.0)
-    return "> 30000" if value is None else f"<= {value:g}"
+def _quantiles(totals: ServiceTotals) -> list[str]:
+    """The upper bounds of p50 and p99, in ms."""
+    bounds = (totals.get("p50_ms_at_most", 0.0), totals.get("p99_ms_at_most", 0.0))
+    return ["> 30000" if bound is None else f"<= {bound:g}" for bound in bounds]
 
 
-def _warnings(snapshot: dict[str, Any]) -> list[str]:
+def _warnings(snapshot: Snapshot) -> list[str]:
     """List conditions that need attention: draining, a rejected configuration, failed plugins and failing dependencies."""
     status = snapshot["status"]
     found = ["  draining: about to stop accepting connections"] if status["draining"] else []
     found.extend(f"  configuration {status['reload']['result']}: {problem}" for problem in status["reload"]["problems"])
-    for name, row in status.get("plugins", {}).items():
+    for name, row in status["plugins"].items():
         if row["faults"]:
             state = "" if row["enabled"] else "DISABLED, "
             found.append(f"  plugin {name}: {state}{row['faults']} faults, the last: {row['last_fault']}")
-    responses = {"/status": status, "/consensus": snapshot.get("consensus")}
-    found.extend(f"  {plain(problem.what)}" for problem in dependencies.problems(responses))
+    found.extend(f"  {plain(problem.what)}" for problem in dependencies.problems(status, snapshot.get("consensus")))
     return found
 
 
-def _latency_ms(row: dict[str, Any]) -> str:
+def _latency_ms(row: EndpointStatus) -> str:
     """A dash until the endpoint has responded."""
-    latency_ms = row.get("latency_ms")
+    latency_ms = row["latency_ms"]
     return "-" if latency_ms is None else f"{latency_ms:.1f}"
 
 
-def condition(row: dict[str, Any]) -> str:
+def condition(row: EndpointStatus) -> str:
     """Summarize an endpoint's state."""
     if row["ejected_for_s"] > 0:
         return f"ejected {row['ejected_for_s']:.0f} s"
-    return str(row.get("condition", "usable" if row["usable"] and row["healthy"] else "unavailable"))
+    return row["condition"]
 
 
-def _open_breakers(clusters: list[dict[str, Any]]) -> list[str]:
+def _open_breakers(clusters: list[UpstreamStatus]) -> list[str]:
     """Describe the breakers of services and routes that are not closed."""
     lines = []
     for cluster in clusters:
-        breakers = [("service breaker", cluster), *((f"breaker of route {one['route']}", one) for one in cluster.get("route_breakers", ()))]
-        lines += [f"{cluster['name']}: the {title} is {one['breaker']}" for title, one in breakers if one["breaker"] != "closed"]
+        breakers = [("service breaker", cluster["breaker"])]
+        breakers += [(f"breaker of route {one['route']}", one["breaker"]) for one in cluster["route_breakers"]]
+        lines += [f"{cluster['name']}: the {title} is {state}" for title, state in breakers if state != "closed"]
     return lines
 
 
-def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
+def table(snapshot: Snapshot, names: dict[str, str] | None = None) -> Group:
     """Render the snapshot as a rich table. `names` maps endpoint addresses to labels."""
     from rich.console import Group
     from rich.table import Table
@@ -141,17 +169,16 @@ def table(snapshot: dict[str, Any], names: dict[str, str] | None = None) -> Any:
     services = Table(title=f"pilotfish agent {status['id']}", title_justify="left")
     for name in ("service", "requests", "hit", "miss", "stale", "bypass", "hit ratio", "p50 ms", "p99 ms", "retries", "failed"):
         services.add_column(name, justify="left" if name == "service" else "right")
-    for name, row in status["services"].items():
-        out = row["outcomes"]
+    for name, totals in status["services"].items():
+        out = totals["outcomes"]
         services.add_row(
             name,
-            str(row["requests"]),
+            str(totals["requests"]),
             *(str(out.get(kind, 0)) for kind in ("hit", "miss", "stale", "bypass")),
             f"{hit_ratio(out):.1%}",
-            _at_most(row, "p50"),
-            _at_most(row, "p99"),
-            str(row["retries"]),
-            str(row.get("failed", row["classes"].get("5xx", 0))),
+            *_quantiles(totals),
+            str(totals["retries"]),
+            str(totals["failed"]),
         )
     endpoints = Table()
     for name in (*(["instance"] if names else []), "endpoint", "condition", "breaker", "latency ms", "in flight", "attempts", "failed"):

@@ -4,13 +4,14 @@ import argparse
 import json
 import sys
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 from urllib.parse import urldefrag
 
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.responses import Response
+from agent.proxy.telemetry.explanation import Explanation
 
 STEP_TITLES = {"beyond": "remote cache"}
 
@@ -27,15 +28,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     try:
         body = None if args.data is None else Path(args.data[1:]).read_bytes() if args.data.startswith("@") else args.data.encode()
-        found = ask(args.url, args.proxy, args.admin, body, args.header)
+        found, sent = ask(args.url, args.proxy, args.admin, body, args.header)
     except (OSError, ValueError, AdminError) as error:
         print(f"pilotfish why: {error}", file=sys.stderr)
         return 1
-    print(json.dumps(found, indent=2) if args.json else as_text(found))
+    print(json.dumps(sent, indent=2) if args.json else as_text(found))
     return 0
 
 
-def ask(url: str, proxy: str, admin: str, data: bytes | None = None, lines: Sequence[str] = ()) -> dict[str, Any]:
+def ask(url: str, proxy: str, admin: str, data: bytes | None = None, lines: Sequence[str] = ()) -> Response[Explanation]:
     """Send a request and return its explanation.
 
     It comes from the response if the agent allows that, and otherwise from the admin API by request ID. Raises OSError, ValueError or
@@ -60,19 +61,16 @@ def ask(url: str, proxy: str, admin: str, data: bytes | None = None, lines: Sequ
     except http_client.ConnectError as error:
         raise AdminError(f"cannot connect to an agent at {proxy}: {error}. Pass --proxy HOST:PORT") from error
     if response.status >= 300 or not response.headers.get("X-Pilotfish-Why"):
-        return dict(Admin(admin).get(f"/why?id={request_id}"))
-    found = json.loads(body)
-    if not isinstance(found, dict):
-        raise ValueError("the response is not a Pilotfish explanation")
-    return found
+        return Admin(admin).get(f"/why?id={request_id}", Explanation)
+    return Admin(proxy).read("", body, Explanation)
 
 
-def as_text(found: dict[str, Any]) -> str:
+def as_text(found: Explanation) -> str:
     """Format an explanation for the terminal."""
     ask = found["request"]
     took = f"{found['ms']:g} ms"
     lines = [f"{ask['method']} http://{ask['authority']}{ask['target']} -> {found['status']} ({found['outcome']}) in {took}"]
-    if found.get("flag"):
+    if found["flag"]:
         lines.append(f"  {found['flag']}: {found['flag_meaning']}; {found['detail']}")
     for step in found["steps"]:
         at = f"{step['at_ms']:8.3f} ms" if "at_ms" in step else " " * 11
@@ -80,21 +78,21 @@ def as_text(found: dict[str, Any]) -> str:
         rest = ", ".join(f"{key}={_short(value)}" for key, value in fields.items() if value not in ("", None, []))
         lines.append(f"{at}  {STEP_TITLES.get(step['step'], step['step'])}: {rest}".removesuffix(": "))
         lines.extend(dict.fromkeys(f"{'':15}{_candidate(row)}" for row in step.get("compared", [])))  # a sole endpoint is drawn twice
-    configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
+    configured = {path: row for path, row in found["settings"].items() if row["source"] != "default"}
     if configured:
         lines.append("settings (all others are defaults; --json lists them):")
         lines.extend(f"  {path} = {json.dumps(row['value'])}  from {row['source']}" for path, row in configured.items())
     return "\n".join(lines)
 
 
-def _candidate(row: dict[str, Any]) -> str:
+def _candidate(row: Mapping[str, object]) -> str:
     details = [f"{key}={_short(row[key])}" for key in ("in_flight", "breaker", "healthy") if key in row]
     if "ewma_ms" in row:
         details.insert(0, f"ewma_ms={row['ewma_ms']}" if row.get("measured", True) else "latency not measured yet")
     return f"{row['address']} cost {row['cost']:g}" + (f" ({', '.join(details)})" if details else "")
 
 
-def _short(value: Any) -> str:
+def _short(value: object) -> str:
     if isinstance(value, dict):
         return "(" + ", ".join(f"{key}={_short(item)}" for key, item in value.items()) + ")"
     return {True: "yes", False: "no"}[value] if isinstance(value, bool) else str(value)

@@ -1,14 +1,16 @@
 """Rules that turn collected diagnostics into findings, most severe first."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from agent.cache.peers.channel import LINKS_MAX
+from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor import dependencies
 from agent.cli.doctor.collect import Found, has_problem
 from agent.cli.doctor.finding import Finding
 from agent.proxy import flags
 
+Rule = Callable[[Found], Iterable[Finding]]
 OF_CLIENTS: Final = frozenset((flags.DOWNSTREAM_PROTOCOL_ERROR, flags.DOWNSTREAM_CLOSED, flags.DOWNSTREAM_TIMEOUT, flags.ONLY_IF_CACHED))
 """Response flags caused by the client."""
 LAG_S: Final = 0.05
@@ -27,8 +29,8 @@ def findings(found: Found) -> list[Finding]:
 
 
 def _there(found: Found) -> Iterator[Finding]:
-    if "/status" in found:
-        reason = found["errors"].get("/readyz", "").partition(": 503 ")[2]
+    if "/status" in found.sent:
+        reason = found.errors.get("/readyz", "").partition(": 503 ")[2]
         if reason:
             yield Finding(
                 grave=True,
@@ -36,15 +38,15 @@ def _there(found: Found) -> Iterator[Finding]:
                 do="see the findings below; the agent may also be shutting down",
             )
         return
-    denial = found["errors"].get("/status", "")
+    denial = found.errors.get("/status", "")
     if ": 401 " in denial or ": 403 " in denial:
         yield Finding(
             grave=True, what=f"the agent denied access: {denial}", do="set $PILOTFISH_ACCESS_TOKEN to a token with the viewer role"
         )
         return
-    error = next(iter(found["errors"].values()), "no answer")
-    others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found["processes"]]
-    hung = [one["pid"] for one in found["processes"] if found.get("port") in one["ports"]]
+    error = next(iter(found.errors.values()), "no answer")
+    others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found.processes]
+    hung = [one["pid"] for one in found.processes if found.port in one["ports"]]
     if hung:
         advice = "check whether the process is suspended (`ps`) or its log reports a blocking plugin; otherwise restart it"
         yield Finding(grave=True, what=f"the agent with pid {hung[0]} is listening but not responding: {error}", do=advice)
@@ -56,15 +58,26 @@ def _there(found: Found) -> Iterator[Finding]:
         yield Finding(grave=True, what=f"no running agent is visible to this user: {error}", do="start the agent and check its startup log")
 
 
+def _unexpected(found: Found) -> Iterator[Finding]:
+    for error in found.unexpected:
+        advice = "its checks were skipped: pass an agent's address as --admin, and use the pilotfish command of that agent's version"
+        yield Finding(grave=True, what=error, do=advice)
+
+
 def _file(found: Found) -> Iterator[Finding]:
-    for problem in found.get("file", {}).get("problems", ()):
+    if found.file is None:
+        return
+    for problem in found.file["problems"]:
         yield Finding(
-            grave=True, what=f"the configuration file cannot be used: {problem}", do=f"`pilotfish check --config {found['file']['path']}`"
+            grave=True, what=f"the configuration file cannot be used: {problem}", do=f"`pilotfish check --config {found.file['path']}`"
         )
-    for problem in found.get("/status", {}).get("ineffective_settings", ()):
+
+
+def _configuration(status: AgentStatus) -> Iterator[Finding]:
+    for problem in status.get("ineffective_settings", ()):
         yield Finding(grave=True, what=f"a setting matches no request: {problem}", do="correct it, and confirm with `pilotfish check`")
-    reload = found.get("/status", {}).get("reload", {})
-    if reload.get("result") not in (None, "ok", "unchanged"):
+    reload = status["reload"]
+    if reload["result"] not in ("ok", "unchanged"):
         text = "; ".join(reload["problems"]) or reload["result"]
         yield Finding(
             grave=True,
@@ -73,13 +86,13 @@ def _file(found: Found) -> Iterator[Finding]:
         )
 
 
-def _exposures(found: Found) -> Iterator[Finding]:
-    for warning in found.get("/status", {}).get("exposures", ()):
+def _exposures(status: AgentStatus) -> Iterator[Finding]:
+    for warning in status.get("exposures", ()):
         yield Finding(grave=False, what=warning, do="see the manual's access control guide")
 
 
-def identity_problems(found: Found) -> Iterator[Finding]:
-    identity = found.get("/status", {}).get("identity")
+def identity_problems(status: AgentStatus) -> Iterator[Finding]:
+    identity = status["identity"]
     if identity and identity["renewal_error"]:
         problem_text = f"certificate renewal fails, with {max(identity['expires_in_s'], 0) / 3600:.1f} h left: {identity['renewal_error']}"
         yield Finding(grave=True, what=problem_text, do="check that the injector runs, and that this pod can reach its port 15444")
@@ -89,10 +102,9 @@ def identity_problems(found: Found) -> Iterator[Finding]:
 
 
 def _memory(found: Found) -> Iterator[Finding]:
-    usage = found.get("/status", {}).get("memory_pressure")
-    if usage is None:
+    if found.status is None or "memory_pressure" not in found.status:
         return
-    metrics = found.get("figures", {})
+    usage, metrics = found.status["memory_pressure"], found.metrics
     problem_text = f"the agent uses {usage['used_bytes'] >> 20} MiB of its {usage['limit_bytes'] >> 20} MiB memory limit"
     for name, metric in (("replicated keys", "pilotfish_state_bytes"), ("slow readers", "pilotfish_slow_reader_bytes")):
         if mib := int(metrics.get(metric, 0)) >> 20:
@@ -103,8 +115,8 @@ def _memory(found: Found) -> Iterator[Finding]:
 
 
 def _machine(found: Found) -> Iterator[Finding]:
-    machine, loop = found["machine"], found.get("/debug/loop", {})
-    if loop.get("lag_s", 0.0) > LAG_S:
+    machine, loop = found.machine, found.loop
+    if loop and loop["lag_s"] > LAG_S:
         cause = f"the machine's load is {machine['load'][0]} on {machine['cpus']} processors"
         if machine["throttled_s"]:
             cause += f", and its container has been throttled for {machine['throttled_s']} s in total"
@@ -119,19 +131,20 @@ def _machine(found: Found) -> Iterator[Finding]:
         )
     if machine["disk_free_share"] < 0.05:
         yield Finding(grave=True, what="the disk is nearly full: log and consensus writes will soon fail", do="free disk space")
-    for process in found["processes"]:
+    for process in found.processes:
         if process["files"] > 0.8 * process["files_max"]:
             text = f"pid {process['pid']} has {process['files']} files and connections open, of {process['files_max']}"
             yield Finding(grave=True, what=text, do="raise the limit (LimitNOFILE, ulimit -n), or lower http.connections_max")
 
 
-def _network(found: Found) -> Iterator[Finding]:
-    for problem in (found.get("/status", {}).get("network") or {}).get("problems", ()):
-        yield Finding(problem["severe"], problem["text"], problem["advice"])
+def _network(status: AgentStatus) -> Iterator[Finding]:
+    if gateway := status["network"]:
+        for problem in gateway.problems:
+            yield Finding(problem.severe, problem.text, problem.advice)
 
 
 def _socket_balancing(found: Found) -> Iterator[Finding]:
-    if address := found.get("translated_service"):
+    if address := found.translated_service:
         problem_text = (
             f"Service addresses are translated before they reach the agent (`kubernetes` became {address}), as by Cilium's kube-proxy "
             "replacement, so routes, balancing and Service annotations do not apply"
@@ -142,7 +155,7 @@ def _socket_balancing(found: Found) -> Iterator[Finding]:
 
 
 def _endpoints(found: Found) -> Iterator[Finding]:
-    for cluster in found.get("/clusters", ()):
+    for cluster in found.upstreams:
         rows = cluster["endpoints"]
         bad = [row for row in rows if has_problem(row)]
         if not rows:
@@ -152,7 +165,7 @@ def _endpoints(found: Found) -> Iterator[Finding]:
                 do="check that its host names resolve, or that a cluster member announces it",
             )
         for row in bad:
-            probe_result = found["probes"].get(row["address"], "")
+            probe_result = found.probes.get(row["address"], "")
             state = f"{row['failures']} of {row['requests']} attempts failed" if row["usable"] else "is not used"
             if not row["healthy"]:
                 state = "fails its health check"
@@ -173,8 +186,8 @@ def _endpoints(found: Found) -> Iterator[Finding]:
             yield Finding(severe, f"{cluster['name']}: {row['address']} {state}", advice)
 
 
-def _responses(found: Found) -> Iterator[Finding]:
-    for name, row in found.get("/status", {}).get("services", {}).items():
+def _responses(status: AgentStatus) -> Iterator[Finding]:
+    for name, row in status["services"].items():
         for flag, count in sorted(row["flags"].items(), key=lambda item: -item[1]):
             if flag not in OF_CLIENTS and count > FLAGGED_SHARE * row["requests"]:
                 text = f"{name}: the agent itself answered {count} of {row['requests']} requests with {flag}: {flags.MEANING.get(flag, '')}"
@@ -195,8 +208,10 @@ def _responses(found: Found) -> Iterator[Finding]:
 
 def _unmatched(found: Found) -> Iterator[Finding]:
     """Report requests that matched no service, which the per-service rows omit."""
-    count = sum(value for name, value in found.get("figures", {}).items() if name.startswith("pilotfish_local_responses_total"))
-    claimed = sum(row["requests"] for row in found.get("/status", {}).get("services", {}).values())
+    if found.status is None:
+        return
+    count = sum(value for name, value in found.metrics.items() if name.startswith("pilotfish_local_responses_total"))
+    claimed = sum(row["requests"] for row in found.status["services"].values())
     if count > FLAGGED_SHARE * (count + claimed):
         problem_text = f"{count:.0f} of {count + claimed:.0f} requests matched no service and received 404 (NR)"
         advice = (
@@ -208,7 +223,7 @@ def _unmatched(found: Found) -> Iterator[Finding]:
 
 def _telemetry(found: Found) -> Iterator[Finding]:
     """Report lost access log lines and trace exports."""
-    metrics = found.get("figures", {})
+    metrics = found.metrics
     lost = sum(metrics.get(f'pilotfish_access_log_lines_total{{result="{result}"}}', 0) for result in ("failed", "dropped"))
     if lost:
         yield Finding(
@@ -225,30 +240,31 @@ def _telemetry(found: Found) -> Iterator[Finding]:
         )
 
 
-def _redis_rights(status: Found) -> Iterator[Finding]:
+def _redis_rights(status: AgentStatus) -> Iterator[Finding]:
     """Report what keeps correct values from being served from L1, which no request would show as an error."""
-    for tier in status.get("tiers", ()):
-        if denied := tier.get("denied_commands"):
+    for tier in status["tiers"]:
+        if denied := tier["denied_commands"]:
             text = f"{tier['name']}: Redis has denied {', '.join(denied)} in the last minute"
             yield Finding(grave=True, what=text, do="give its user the rights in docs/guides/tiers.md#redis-requirements")
-    coherence = status.get("coherence") or {}
-    for name, tracking in coherence.get("tracking", {}).items():
+    coherence = status["coherence"]
+    if coherence is None:
+        return
+    for name, tracking in coherence["tracking"].items():
         if tracking["refused"] and not tracking["of"]:
             text = f"{name}: Redis refuses client tracking, so objects are read from Redis instead of L1: {tracking['refused']}"
             advice = "allow PING, CLIENT TRACKING and CLIENT CACHING and restart the agent; see docs/guides/tiers.md#redis-requirements"
             yield Finding(grave=False, what=text, do=advice)
-    if coherence.get("regions") and not coherence["regions"]["trusted"]:
+    if coherence["regions"] and not coherence["regions"]["trusted"]:
         text = "this region has not caught up with the others' invalidations, so shared objects are read from L3"
         yield Finding(
             grave=False, what=text, do="check that the agents reach both tiers, and may run XADD and XRANGE in L3, and PTTL in L2"
         )
 
 
-def _parts(found: Found) -> Iterator[Finding]:
-    status = found.get("/status", {})
+def _parts(status: AgentStatus) -> Iterator[Finding]:
     yield from _redis_rights(status)
-    for tier in status.get("tiers", ()):
-        if tier.get("problem"):
+    for tier in status["tiers"]:
+        if tier["problem"]:
             yield Finding(grave=True, what=f"{tier['name']}: {tier['problem']}", do="check the Redis requirements in docs/guides/tiers.md")
         for node in tier["nodes"]:
             if node["reason"]:
@@ -257,30 +273,34 @@ def _parts(found: Found) -> Iterator[Finding]:
                     what=f"{tier['name']}: {node['address']}: {node['reason']}",
                     do="`pilotfish redis check`; docs/operations/troubleshooting.md",
                 )
-    lost = (status.get("objects") or {}).get("writes_lost", 0)
+    lost = status["objects"]["writes_lost"] if status["objects"] else 0
     if lost:
         yield Finding(grave=True, what=f"{lost} object writes never reached their tier", do="docs/guides/objects.md#data-types")
-    for name, row in status.get("plugins", {}).items():
+    for name, row in status["plugins"].items():
         if row["faults"]:
             off = "is disabled" if not row["enabled"] else "fails"
             yield Finding(not row["enabled"], f"the plugin {name} {off}: {row['last_fault']}", "fix the plugin, then restart the agent")
 
 
-def _cluster(found: Found) -> Iterator[Finding]:
-    problem = found.get("/cluster/health", {}).get("problem")
-    if problem:
+def _cluster_health(found: Found) -> Iterator[Finding]:
+    if found.cluster_health is None:
+        return
+    if problem := found.cluster_health["problem"]:
         yield Finding(
             grave=True,
             what=problem,
             do="docs/operations/cluster.md: members need one name and key, distinct ids, TCP and UDP",
         )
-    for each in found.get("/cluster/health", {}).get("failing_announcements", ()):
+    for each in found.cluster_health["failing_announcements"]:
         yield Finding(
             grave=True,
             what=f"{each} is not announced because its health check fails",
             do="check that the application is listening and serves the `health` path under `announce`",
         )
-    skew_s = found.get("/cluster", {}).get("gossip", {}).get("clock_skew_s", 0.0)
+
+
+def _cluster(found: Found) -> Iterator[Finding]:
+    skew_s = found.cluster["gossip"].get("clock_skew_s", 0.0) if found.cluster else 0.0
     if skew_s > SKEW_S:
         text = f"another member's clock is {skew_s:.1f} s ahead of this one's"
         yield Finding(
@@ -289,8 +309,8 @@ def _cluster(found: Found) -> Iterator[Finding]:
             "synchronize clocks with NTP: cache entries dated in the future are ignored, and admin commands are rejected beyond 30 "
             "s of skew",
         )
-    members = found.get("/cluster/members", ())
-    unreachable = [str(row["name"]) for row in members if row["state"] in ("suspect", "dead")]
+    members = found.members
+    unreachable = [row["name"] for row in members if row["state"] in ("suspect", "dead")]
     if unreachable:
         severe = len(unreachable) >= len(members) - 1
         problem_text = f"{len(unreachable)} of {len(members)} members are unreachable: {', '.join(unreachable[:5])}"
@@ -301,30 +321,38 @@ def _cluster(found: Found) -> Iterator[Finding]:
             if severe
             else "`pilotfish cluster health`",
         )
-    peers = found.get("/cluster/cache", {}).get("peers", {})
+    peers = found.shared_cache["peers"] if found.shared_cache else {}
     disconnected = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
     if disconnected and len(peers) <= LINKS_MAX:  # larger fleets connect on demand
         text = f"{len(disconnected)} of {len(peers)} cache peers are unreachable: {', '.join(disconnected[:5])}"
         yield Finding(grave=False, what=text, do="check that TCP is allowed on the cluster.peers.bind port")
 
 
-RULES: Final[tuple[Callable[[Found], Iterator[Finding]], ...]] = (
+def _on_status(rule: Callable[[AgentStatus], Iterable[Finding]]) -> Rule:
+    """Adapt a rule that reads only `/status`."""
+    return lambda found: rule(found.status) if found.status else ()
+
+
+RULES: Final[tuple[Rule, ...]] = (
     _there,
+    _unexpected,
     _file,
-    dependencies.documents,
-    dependencies.shards,
-    _exposures,
-    identity_problems,
+    _on_status(_configuration),
+    _on_status(dependencies.documents),
+    _on_status(dependencies.shards),
+    _on_status(_exposures),
+    _on_status(identity_problems),
     _memory,
     _machine,
-    _network,
+    _on_status(_network),
     _socket_balancing,
     _endpoints,
-    _parts,
-    dependencies.control_plane,
+    _on_status(_parts),
+    _on_status(dependencies.control_plane),
+    _cluster_health,
     _cluster,
-    dependencies.consensus,
+    lambda found: dependencies.consensus(found.consensus),
     _unmatched,
-    _responses,
+    _on_status(_responses),
     _telemetry,
 )

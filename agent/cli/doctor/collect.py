@@ -7,18 +7,29 @@ import resource
 import shlex
 import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 import psutil
 
+from agent.admin.responses import Loop
 from agent.app.settings import ConfigError, load
 from agent.cli.admin_client import Admin, AdminError
+from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor.socket_balancing import translated_address
 from agent.cluster.cpu_throttling import Throttle
+from agent.cluster.status import Member
 from agent.core.host_port import host_and_port, port_of
+from agent.core.statuses import EndpointStatus, UpstreamStatus
+from agent.features.cluster.bodies import Cluster, ClusterHealth
+from agent.features.consensus.bodies import ConsensusStatus
+from agent.features.shared_cache.status import SharedCacheStatus
 from agent.framework.build import describe
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 PATHS: Final = (
     "/readyz",
@@ -51,33 +62,107 @@ EXTRA_METRICS: Final = (
 PROBES_MAX: Final = 20
 FAILED_SHARE: Final = 0.05
 PROBE_S: Final = 1.0
-Found = dict[str, Any]
+
+
+class Machine(TypedDict):
+    pilotfish: str
+    system: str
+    cpus: int | None
+    load: list[float]
+    memory_available_share: float
+    throttled_s: float
+    disk_free_share: float
+
+
+class Process(TypedDict):
+    pid: int
+    command: str
+    ports: list[int]
+    files: int
+    files_max: int
+
+
+class ConfigFile(TypedDict):
+    path: str
+    problems: list[str]
+
+
+class _RunningConfig(TypedDict):
+    listen: dict[str, object]
+
+
+@dataclass
+class Found:
+    """The diagnostics. A decoded response is None or empty if its request failed or it has the wrong shape."""
+
+    machine: Machine
+    processes: list[Process]
+    port: int = 0
+    sent: dict[str, object] = field(default_factory=dict)
+    """The responses by path, as the agent sent them."""
+    errors: dict[str, str] = field(default_factory=dict)
+    """The failed requests, by path."""
+    unexpected: list[str] = field(default_factory=list)
+    """An error for each response of the wrong shape."""
+    status: AgentStatus | None = None
+    upstreams: list[UpstreamStatus] = field(default_factory=list)
+    loop: Loop | None = None
+    cluster: Cluster | None = None
+    members: list[Member] = field(default_factory=list)
+    cluster_health: ClusterHealth | None = None
+    shared_cache: SharedCacheStatus | None = None
+    consensus: ConsensusStatus | None = None
+    metrics: dict[str, float] = field(default_factory=dict)
+    probes: dict[str, str] = field(default_factory=dict)
+    translated_service: str | None = None
+    """None if the agent has no transparent listener."""
+    file: ConfigFile | None = None
+
+    def bundle_files(self) -> dict[str, object]:
+        parts = {"machine": self.machine, "errors": self.errors, "port": self.port, **self.sent}
+        parts |= {"figures": self.metrics, "probes": self.probes, "processes": self.processes}
+        parts |= {"translated_service": self.translated_service, "file": self.file}
+        return {f"{name.strip('/').replace('/', '-')}.json": value for name, value in parts.items() if value is not None}
 
 
 def collect(admin: Admin, config: Path | None, environ: Mapping[str, str]) -> Found:
-    """Return the diagnostics by path or name. Failed requests are under `errors`."""
-    port = port_of(admin.address.rstrip("/"))
-    found: Found = {"machine": machine(), "errors": {}, "port": port or 0}
+    found = Found(machine(), processes(), port_of(admin.address.rstrip("/")) or 0)
     for path in PATHS:
         try:
-            found[path] = admin.get(path)
+            found.sent[path] = admin.call("GET", path)
         except AdminError as error:
             text = str(error)
             if ": 404 " not in text:
-                found["errors"][path] = text
+                found.errors[path] = text
             if path == PATHS[0] and ": 503 " not in text:
                 break  # the agent is unreachable, so the other paths would fail too
-    found["figures"] = extra_metrics(admin)
-    found["probes"] = probes(found.get("/clusters", ()))
-    found["processes"] = processes()
-    if found.get("/config", {}).get("listen", {}).get("transparent"):
-        found["translated_service"] = translated_address(environ)
+
+    def decoded[T](path: str, kind: TypeForm[T]) -> T | None:
+        try:
+            return admin.decode(path, found.sent[path], kind).value if path in found.sent else None
+        except AdminError as error:
+            found.unexpected.append(str(error))
+            return None
+
+    found.status = decoded("/status", AgentStatus)
+    found.upstreams = decoded("/clusters", list[UpstreamStatus]) or []
+    found.loop = decoded("/debug/loop", Loop)
+    found.cluster = decoded("/cluster", Cluster)
+    found.members = decoded("/cluster/members", list[Member]) or []
+    found.cluster_health = decoded("/cluster/health", ClusterHealth)
+    found.shared_cache = decoded("/cluster/cache", SharedCacheStatus)
+    found.consensus = decoded("/consensus", ConsensusStatus)
+    found.metrics = extra_metrics(admin)
+    found.probes = probes(found.upstreams)
+    running = decoded("/config", _RunningConfig)
+    if running and running["listen"].get("transparent"):
+        found.translated_service = translated_address(environ)
     if config is not None:
+        found.file = {"path": str(config), "problems": []}
         try:
             load(config, environ)
-            found["file"] = {"path": str(config), "problems": []}
         except ConfigError as error:
-            found["file"] = {"path": str(config), "problems": [str(problem) for problem in error.problems]}
+            found.file["problems"] = [str(problem) for problem in error.problems]
     return found
 
 
@@ -91,7 +176,7 @@ def extra_metrics(admin: Admin) -> dict[str, float]:
     return {_WORKLOAD_LABEL.sub("", name).removesuffix("{}"): float(value) for name, _, value in rows}
 
 
-def machine() -> Found:
+def machine() -> Machine:
     """Describe the host, which a local agent shares."""
     memory = psutil.virtual_memory()
     throttle = Throttle()
@@ -107,9 +192,9 @@ def machine() -> Found:
     }
 
 
-def processes() -> list[Found]:
+def processes() -> list[Process]:
     """List the local agent processes visible to this user."""
-    found = []
+    found: list[Process] = []
     for process in psutil.process_iter(["pid", "cmdline", "create_time"]):
         argv = process.info["cmdline"] or []
         if is_ours(argv):
@@ -136,12 +221,12 @@ def is_ours(argv: list[str]) -> bool:
     )
 
 
-def has_problem(endpoint: Found) -> bool:
+def has_problem(endpoint: EndpointStatus) -> bool:
     """Whether an endpoint has a problem. It may still be usable, because health is ignored when few are healthy."""
     return not endpoint["usable"] or not endpoint["healthy"] or endpoint["failures"] > FAILED_SHARE * endpoint["requests"]
 
 
-def probes(clusters: Any) -> dict[str, str]:
+def probes(clusters: Iterable[UpstreamStatus]) -> dict[str, str]:
     """Test a connection from this host to each problem endpoint."""
     addresses = [row["address"] for cluster in clusters for row in cluster["endpoints"] if has_problem(row)]
     return {address: probe(address) for address in dict.fromkeys(addresses[:PROBES_MAX])}

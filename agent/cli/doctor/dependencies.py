@@ -1,11 +1,13 @@
-"""Rules for the services that an agent depends on, shared by `doctor` and `status`. Each takes admin API responses by path."""
+"""Rules for the services that an agent depends on, shared by `doctor` and `status`."""
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
+from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor.finding import Finding
 from agent.consensus import health_text
 from agent.consensus.status import GroupHealthStatus
+from agent.features.consensus.bodies import ConsensusStatus
 
 _MEMBER_REMEDIES: Final = {
     "down": "start it, or add a spare voter; if it is gone for good, run `pilotfish consensus remove AGENT`",
@@ -14,12 +16,11 @@ _MEMBER_REMEDIES: Final = {
 }
 
 
-def problems(found: dict[str, Any]) -> list[Finding]:
-    return [*documents(found), *shards(found), *consensus(found), *control_plane(found)]
+def problems(status: AgentStatus, group: ConsensusStatus | None) -> list[Finding]:
+    return [*documents(status), *shards(status), *consensus(group), *control_plane(status)]
 
 
-def consensus(found: dict[str, Any]) -> Iterator[Finding]:
-    group = found.get("/consensus")
+def consensus(group: ConsensusStatus | None) -> Iterator[Finding]:
     if group is None:
         return
     if group["state"] == "off":
@@ -32,7 +33,7 @@ def consensus(found: dict[str, Any]) -> Iterator[Finding]:
             what="the group has no leader and cannot commit",
             do="`pilotfish consensus members`: a majority of voters must be reachable",
         )
-    elif group["state"] == "member" and group.get("leader") == 0:
+    elif group["state"] == "member" and group["leader"] == 0:
         text = f"this agent has no leader: it cannot reach {group['leader_name']}, which leads according to gossip"
         yield Finding(grave=True, what=text, do="check that the `consensus.bind` port is open between the two")
     elif group["state"] == "member" and not group["writable"]:
@@ -44,9 +45,9 @@ def consensus(found: dict[str, Any]) -> Iterator[Finding]:
     elif group["state"] == "client" and not group["ready"]:
         text = f"this agent cannot reach {group['leader_name']}, or a replica that follows it"
         yield Finding(grave=True, what=text, do="check that the voters' `consensus.bind` port is open to this agent")
-    if health := group.get("health"):
+    if health := group["health"]:
         yield from _group_health(health)
-    regions = group.get("global")
+    regions = group["global"]
     if regions is not None and regions["regions"] and not regions["ready"] and regions["reason"] and group["leader_name"]:
         advice = "`pilotfish consensus regions`: a majority of regions must reach each other's `consensus.hierarchy.bind`"
         yield Finding(grave=True, what=f"global state is unavailable: {regions['reason']}", do=advice)
@@ -68,25 +69,28 @@ def _group_health(health: GroupHealthStatus) -> Iterator[Finding]:
         yield Finding(grave=False, what=health_text.nearly_full(limit), do=remedy)
 
 
-def documents(found: dict[str, Any]) -> Iterator[Finding]:
-    status = found.get("/status", {}).get("documents") or {}
-    if status.get("error"):
+def documents(agent: AgentStatus) -> Iterator[Finding]:
+    status = agent["documents"]
+    if status is None:
+        return
+    if status["error"]:
         yield Finding(grave=True, what=f"document requests are failing: {status['error']}", do="`pilotfish documents status`")
     for failure in status.get("failures", ()):
         yield Finding(
             grave=False, what=f"document work has failed: {failure}", do="see `documents_job_failed` or `webhook_failed` in the agent's log"
         )
-    if error := status.get("embeddings", {}).get("error"):
+    embeddings = status.get("embeddings")
+    if embeddings and embeddings["error"]:
         yield Finding(
             grave=False,
-            what=f"the embedding server is failing, so new texts are found by their words alone: {error}",
+            what=f"the embedding server is failing, so new texts are found by their words alone: {embeddings['error']}",
             do="check the server, its service, and `chat.embeddings`",
         )
-    if wait := status.get("embeddings", {}).get("suggested_wait"):
+    if embeddings and "suggested_wait" in embeddings:
         yield Finding(
             grave=False,
             what="most queries get their embedding too late, so searches match words alone",
-            do=f"set `chat.embeddings.wait` to {wait}, or use a faster server",
+            do=f"set `chat.embeddings.wait` to {embeddings['suggested_wait']}, or use a faster server",
         )
     if error := status.get("qdrant_error"):
         yield Finding(
@@ -100,29 +104,28 @@ def documents(found: dict[str, Any]) -> Iterator[Finding]:
             what=f"{unowned} document partitions have no owner",
             do="check that this region's owners run and reach their database",
         )
-    for peer in status.get("replicas", ()):
+    for peer in status["replicas"]:
         if not peer["reachable"]:
             problem = peer.get("problem") or f"last in sync {peer['staleness_s']:.0f} s ago"
             advice = "allow its `documents.bind` port between agents; if it is gone for good, run `pilotfish documents retire ID`"
             yield Finding(grave=True, what=f"documents do not replicate with {peer['region']}/{peer['name']}: {problem}", do=advice)
 
 
-def shards(found: dict[str, Any]) -> Iterator[Finding]:
-    status = found.get("/status", {}).get("database") or {}
-    for error in status.get("unavailable", {}).values():
-        yield Finding(grave=True, what=f"SQL statements are failing: {error}", do="`pilotfish database status`")
+def shards(status: AgentStatus) -> Iterator[Finding]:
+    if router := status["database"]:
+        for error in router["unavailable"].values():
+            yield Finding(grave=True, what=f"SQL statements are failing: {error}", do="`pilotfish database status`")
 
 
-def control_plane(found: dict[str, Any]) -> Iterator[Finding]:
-    status = found.get("/status", {})
-    control = status.get("control")
+def control_plane(status: AgentStatus) -> Iterator[Finding]:
+    control = status["control"]
     if control is not None and not control["connected"]:
         yield Finding(
             grave=False,
             what=f"this agent is not connected to a coordinator: {control['last_error'] or 'none was found'}",
             do="`pilotfish fleet status`",
         )
-    discovery = status.get("discovery")
+    discovery = status["discovery"]
     if discovery is not None and not discovery["connected"]:
         text = f"service discovery is unavailable, so endpoints and policies may be outdated: {discovery['last_error'] or 'connecting'}"
         yield Finding(grave=False, what=text, do="check that the injector runs, and that this pod can reach it")

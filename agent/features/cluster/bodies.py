@@ -1,6 +1,6 @@
 """The JSON requests and responses of the `/cluster` routes. The OpenAPI description is derived from these types."""
 
-from typing import Annotated, Final, Literal, TypedDict, final
+from typing import Annotated, Final, Literal, TypedDict
 
 from agent.cluster.status import HealthStatus, KeyStatus, LocalMember, Member, MemberState, NodeSummary
 from agent.core.schema import choice
@@ -110,6 +110,5 @@ class MemberEventText(TypedDict):
     detail: str
 
 
-@final
 class MemberEvent(StreamedEvent, MemberEventText):
     pass

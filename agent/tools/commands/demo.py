@@ -10,11 +10,10 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
 
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.argument_types import duration
-from agent.cli.commands.status import lines, table
+from agent.cli.commands.status import Snapshot, fetch_snapshot, lines, table
 from agent.tools.demo.children import end_children, hold_address, start_child
 from agent.tools.demo.stop_signals import StopSignals
 from agent.tools.demo.traffic import Traffic
@@ -84,7 +83,7 @@ class Demo:
         deadline = time.monotonic() + READY_S
         while self.children["agent"].poll() is None and time.monotonic() < deadline:
             try:
-                admin.get("/readyz")
+                admin.call("GET", "/readyz")
             except AdminError:
                 if signals.wait(0.05):
                     return False
@@ -202,10 +201,10 @@ def _watch(demo: Demo, signals: StopSignals, seconds: float) -> None:
             view.update(table(_snapshot(demo, admin), demo.names()))
 
 
-def _snapshot(demo: Demo, admin: Admin) -> dict[str, Any]:
+def _snapshot(demo: Demo, admin: Admin) -> Snapshot:
     if not demo.agent_runs():
         raise RuntimeError("the agent exited")
-    return admin.snapshot()
+    return fetch_snapshot(admin).value
 
 
 def render_svg(demo: Demo) -> str:
@@ -213,6 +212,6 @@ def render_svg(demo: Demo) -> str:
     from rich.console import Console
 
     console = Console(record=True, width=104, file=io.StringIO(), force_terminal=True)
-    console.print(table(Admin(demo.admin).snapshot(), demo.names()))
+    console.print(table(fetch_snapshot(Admin(demo.admin)).value, demo.names()))
     svg = console.export_svg(title="pilotfish demo", unique_id="pilotfish")
     return re.sub(r"@font-face \{.*?\}\s*", "", svg, flags=re.DOTALL)

@@ -95,7 +95,7 @@ def accepts(address: str) -> Callable[[], bool]:
 
 def answers(address: str, path: str, holds: Callable[[Any], bool] = lambda found: True) -> Callable[[], bool]:
     """Return a check that a GET yields JSON that satisfies `holds`."""
-    return lambda: holds(Admin(address).get(path))
+    return lambda: holds(Admin(address).call("GET", path))
 
 
 def environment(**more: str) -> dict[str, str]:

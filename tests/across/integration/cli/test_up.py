@@ -87,7 +87,7 @@ def test_fleet_matches_the_screen_recovers_and_stops_cleanly(runs: list[Run]) ->
     victim = re.search(r"killing the agent (?P<name>[\w-]+).*kill -9 (?P<pid>\d+)", text, re.DOTALL)
     assert console and metrics and victim
     wait_until(lambda: ask(console.group(1), "/v1/overview")["counts"]["alive"] == 3, "all agents to report")
-    status = Admin(metrics.group(1)).get("/status")
+    status = Admin(metrics.group(1)).call("GET", "/status")
     assert ("l2" in json.dumps(status["tiers"])) == ("Redis  " in text)
     assert (
         sum(f"skipped      {name}" in text for name in ("Redis", "PostgreSQL", "Prometheus"))

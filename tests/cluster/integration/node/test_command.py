@@ -189,7 +189,7 @@ def test_a_missing_field_is_reported_as_another_version() -> None:
         "health_score": 0,
         "problem": "",
         "encrypted": True,
-        "counts": {},
+        "counts": {"alive": 1, "suspect": 0, "dead": 0, "left": 0},
         "failing_announcements": [],
         "unhealthy_members": [],
     }
@@ -200,6 +200,6 @@ def test_a_missing_field_is_reported_as_another_version() -> None:
         done = cluster(agent.address, "health")
         assert (
             done.returncode == 1
-            and "did not return 'counts': it runs a different version" in done.stderr
+            and "another version of Pilotfish: Object missing required field `counts`" in done.stderr
             and "Traceback" not in done.stderr
         )

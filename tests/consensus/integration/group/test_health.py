@@ -20,7 +20,7 @@ def test_voters_and_clients_name_the_same_lost_voter():
     with Group("a", "b", "c", "app", founders=("a", "b", "c"), own={"app": {"role": "client", "data": None}}) as group:
 
         def findings(name):
-            return [finding.what for finding in dependencies.consensus({"/consensus": group.status(name)})]
+            return [finding.what for finding in dependencies.consensus(group.status(name))]
 
         def all_report(can_lose, expected):
             margins = {(group.status(name)["health"] or {}).get("can_lose") for name in group.running}

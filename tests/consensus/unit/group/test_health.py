@@ -22,7 +22,7 @@ def assess(monitor, now, voters=3, commit=0, is_byzantine=False, **impaired):
 
 def findings(health):
     group = {"state": "member", "leader_name": "a", "leader": 1, "writable": True, "groups_seen": 1, "health": report.health(health)}
-    return [(finding.grave, finding.what) for finding in dependencies.consensus({"/consensus": group})]
+    return [(finding.grave, finding.what) for finding in dependencies.consensus(group | {"global": None})]
 
 
 @pytest.mark.parametrize(

@@ -176,9 +176,9 @@ def test_event_stream_follows_the_next_leader() -> None:
 
         def follow() -> None:
             with suppress(CoordinatorError):  # when both are gone
-                told.extend(client.events("/v1/events?recent=5"))
+                told.extend(event for event, _ in client.events("/v1/events?recent=5"))
 
         threading.Thread(target=follow, daemon=True).start()
-        wait_until(lambda: any(event.get("subject") == old for event in told), "the first leader's events")
+        wait_until(lambda: any(event["subject"] == old for event in told), "the first leader's events")
         pair.do(pair.each[old].resign)
-        wait_until(lambda: any(event.get("subject") == other and "leads, in" in event["text"] for event in told), "the next one's")
+        wait_until(lambda: any(event["subject"] == other and "leads, in" in event["text"] for event in told), "the next one's")

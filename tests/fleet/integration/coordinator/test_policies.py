@@ -39,7 +39,7 @@ def test_concurrent_policy_edits_are_both_kept(path: str, put: str, first: Any, 
 
         old = read()
         client = Coordinator([address], "admin-1", ssl.create_default_context())
-        client.change(path + put, read, changed)
+        client.change(path + put, object, read, changed)
         assert len(tries) == 2 and {**mine, **theirs}.items() <= read().items()
         with pytest.raises(CoordinatorError, match="since it was read"):
-            client.call("PUT", path + put, old, {"If-Match": policy_etag(old)})
+            client.call("PUT", path + put, object, old, {"If-Match": policy_etag(old)})

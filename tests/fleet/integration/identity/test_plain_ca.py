@@ -83,7 +83,7 @@ async def command_line(port):
     parser = argparse.ArgumentParser()
     coordinator_client.add_arguments(parser)
     options = parser.parse_args(["--coordinator", f"https://127.0.0.1:{port}", "--authorities", "ca.crt"])
-    await asyncio.to_thread(coordinator_client.client(options).get, "/v1/fleet")
+    await asyncio.to_thread(coordinator_client.client(options).get, "/v1/fleet", object)
 
 
 async def key_set(port):

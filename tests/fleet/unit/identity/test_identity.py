@@ -92,7 +92,7 @@ def test_injection_is_idempotent_and_merges_with_the_file():
 
 def test_doctor_reports_renewal_failures_and_old_openssl():
     status = {"expires_in_s": 7200, "renewal_error": "refused", "post_quantum": False, "openssl": "OpenSSL 3.0.19"}
-    renewal, exchange = identity_problems({"/status": {"identity": status}})
+    renewal, exchange = identity_problems({"identity": status})
     assert renewal.grave
     assert "2.0 h" in renewal.what
     assert not exchange.grave

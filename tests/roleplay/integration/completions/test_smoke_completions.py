@@ -254,7 +254,7 @@ def test_why_shows_what_is_added(agent, model, ann):
     source = f"{ann.chat}#{ann.history()[0].id}"
     address = agent.addresses["api"][0]
     body = json.dumps({"model": "mira", "user": ann.name, "messages": [user_says("Where is my horse?")]}).encode()
-    explanation = why.as_text(why.ask(f"http://{address}/v1/chat/completions", address, "", body))
+    explanation = why.as_text(why.ask(f"http://{address}/v1/chat/completions", address, "", body).value)
     assert f"source={source}, text=User: My horse is called Ember." in explanation and ann.message_counts() == [2]
     ann.say([], "Where is my horse?")
     steps = {step["step"]: step for step in agent.get(f"/why?id={ann.headers['X-Request-Id']}")["steps"]}

@@ -348,7 +348,7 @@ def test_late_queries_are_reported_with_a_wait_that_would_work(tmp_path, server)
         wait_until(lambda: owner.quoted("ann") or "suggested_wait" in owner.status(), "the advice")
         assert int(owner.status()["suggested_wait"].removesuffix("ms")) >= 300
         status = owner.status()
-        (finding,) = dependencies.documents({"/status": {"documents": {"embeddings": status}}})
+        (finding,) = dependencies.documents({"documents": {"error": "", "replicas": [], "embeddings": status}})
         assert f"`chat.embeddings.wait` to {status['suggested_wait']}" in finding.do
 
 
