@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
+
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
@@ -16,8 +18,6 @@ class Response[T](NamedTuple):
 
 def decode[T](sent: object, kind: TypeForm[T], url: str, error_type: Callable[[str], Exception]) -> Response[T]:
     """Check the JSON that `url` returned against its type. Raises `error_type`, with the URL and the field in the message."""
-    import msgspec  # slow to import, and health checks decode nothing
-
     try:
         return Response(msgspec.convert(sent, kind), sent)
     except msgspec.ValidationError as error:

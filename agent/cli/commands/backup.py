@@ -17,7 +17,7 @@ from agent.backup import encryption, erasures
 from agent.backup.archive import POSTGRES_DOCUMENTS, BackupError, Encoder, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.features.backup.bodies import ErasureList
+from agent.features.backup.responses import ErasureList
 from agent.runtime import atomic_file, scratch
 
 if TYPE_CHECKING:

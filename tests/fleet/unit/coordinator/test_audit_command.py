@@ -80,8 +80,8 @@ def test_growing_log_verifies(replicas: Replicas, audit: Run, monkeypatch: pytes
     monkeypatch.setattr("agent.cli.commands.audit.PAGE", 50)
     get = Coordinator.get
 
-    def busy(self: Coordinator, path: str) -> Any:
-        found = get(self, path)
+    def busy(self: Coordinator, path: str, kind: type) -> Any:
+        found = get(self, path, kind)
         replicas.run(replicas.each["a"].context.audit.record("bob", "shards.move", "web-0"))
         return found
 
