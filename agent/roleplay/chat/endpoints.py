@@ -28,9 +28,11 @@ USER: Final = Parameter("user", "Selects one user")
 WITHIN: Final = Parameter("within", "JSON with lists of `personas`, `persona_prefixes` and `group_chats`, as a user token limits them")
 
 _Endpoint: Final = partial(DocumentEndpoint, collection=model.COLLECTION)
+_ByConversation: Final = partial(_Endpoint, partition_by=routing.conversation_in_query)
+_ByBody: Final = partial(_Endpoint, partition_by=routing.conversation_or_user_in_body)
 
 _PERSONAS: Final = (
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/memories",
         "personas.remember",
@@ -40,7 +42,6 @@ _PERSONAS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.add_own_memory,
-        partition_by=routing.conversation_or_user_in_body,
     ),
     _Endpoint(
         "DELETE",
@@ -53,7 +54,7 @@ _PERSONAS: Final = (
         browser=rules.forget_own_memory,
         partition_by=routing.user_in_id,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/forget",
         "personas.forget_matching",
@@ -64,9 +65,8 @@ _PERSONAS: Final = (
         access=rules.write_persona,
         browser=rules.forget_own_memories,
         browser_cost=20,
-        partition_by=routing.conversation_or_user_in_body,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/recall",
         "personas.recall",
@@ -77,9 +77,8 @@ _PERSONAS: Final = (
         access=rules.read_persona,
         browser=rules.recall_own_memories,
         is_query=True,
-        partition_by=routing.conversation_or_user_in_body,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/context",
         "context.gather",
@@ -89,9 +88,8 @@ _PERSONAS: Final = (
         response=Context,
         access=rules.read_persona,
         is_query=True,
-        partition_by=routing.conversation_or_user_in_body,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/turns",
         "turns.begin",
@@ -100,7 +98,6 @@ _PERSONAS: Final = (
         body=TurnRequest,
         response=TurnStart,
         access=rules.write_persona,
-        partition_by=routing.conversation_or_user_in_body,
     ),
     _Endpoint(
         "GET",
@@ -133,7 +130,7 @@ _PERSONAS: Final = (
         access=rules.read_persona,
         partition_by=routing.user_in_query,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/relationships",
         "personas.relate",
@@ -142,12 +139,11 @@ _PERSONAS: Final = (
         body=model.RelationshipChange,
         response=DocumentWritten,
         access=rules.write_persona,
-        partition_by=routing.conversation_or_user_in_body,
     ),
 )
 
 _CONVERSATIONS: Final = (
-    _Endpoint(
+    _ByConversation(
         "GET",
         "personas/{name}/messages",
         "conversations.history",
@@ -156,9 +152,8 @@ _CONVERSATIONS: Final = (
         response=responses.Messages,
         access=rules.read_persona,
         browser=rules.joined_conversation,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "GET",
         "personas/{name}/message",
         "conversations.message",
@@ -167,9 +162,8 @@ _CONVERSATIONS: Final = (
         response=responses.OneMessage,
         access=rules.read_persona,
         browser=rules.joined_conversation,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "POST",
         "personas/{name}/pop",
         "conversations.pop_message",
@@ -177,9 +171,8 @@ _CONVERSATIONS: Final = (
         query=(*CONSISTENCY, CONVERSATION, required(Parameter("id", "The message's ID"))),
         response=DocumentWritten,
         access=rules.write_persona,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "POST",
         "personas/{name}/import",
         "conversations.import_messages",
@@ -189,10 +182,9 @@ _CONVERSATIONS: Final = (
         response=responses.MessagesImported,
         access=rules.write_persona,
         browser=rules.import_own_messages,
-        partition_by=routing.conversation_in_query,
         is_idempotent=True,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/messages",
         "conversations.add_message",
@@ -202,10 +194,9 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.add_own_message,
-        partition_by=routing.conversation_or_user_in_body,
         is_idempotent=True,
     ),
-    _Endpoint(
+    _ByConversation(
         "PATCH",
         "personas/{name}/messages",
         "conversations.edit_message",
@@ -218,9 +209,8 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.change_message,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "DELETE",
         "personas/{name}/messages",
         "conversations.delete_message",
@@ -229,9 +219,8 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.change_message,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "GET",
         "personas/{name}/changes",
         "conversations.changes",
@@ -241,7 +230,6 @@ _CONVERSATIONS: Final = (
         access=rules.read_persona,
         browser=rules.joined_conversation,
         is_live=True,
-        partition_by=routing.conversation_in_query,
     ),
     _Endpoint(
         "GET",
@@ -254,7 +242,7 @@ _CONVERSATIONS: Final = (
         browser=rules.list_own_conversations,
         partition_by=routing.user_in_prefix,
     ),
-    _Endpoint(
+    _ByConversation(
         "PUT",
         "personas/{name}/conversations",
         "conversations.describe",
@@ -264,9 +252,8 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.describe_own_conversation,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "PATCH",
         "personas/{name}/conversations",
         "conversations.patch_metadata",
@@ -276,9 +263,8 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.describe_own_conversation,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "DELETE",
         "personas/{name}/conversations",
         "conversations.delete",
@@ -287,7 +273,6 @@ _CONVERSATIONS: Final = (
         response=DocumentWritten,
         access=rules.write_persona,
         browser=rules.own_conversation,
-        partition_by=routing.conversation_in_query,
     ),
     _Endpoint(
         "GET",
@@ -327,7 +312,7 @@ _CONVERSATIONS: Final = (
 )
 
 _REPLIES: Final = (
-    _Endpoint(
+    _ByConversation(
         "POST",
         "personas/{name}/stream",
         "replies.write",
@@ -338,10 +323,9 @@ _REPLIES: Final = (
         access=rules.write_persona,
         browser=rules.stream_own_message,
         browser_cost=0.2,
-        partition_by=routing.conversation_in_query,
         is_idempotent=True,
     ),
-    _Endpoint(
+    _ByConversation(
         "GET",
         "personas/{name}/stream",
         "replies.follow",
@@ -354,9 +338,8 @@ _REPLIES: Final = (
         browser=rules.joined_conversation,
         browser_cost=0.05,
         is_live=True,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "POST",
         "personas/{name}/continue",
         "replies.reopen",
@@ -364,9 +347,8 @@ _REPLIES: Final = (
         query=(*CONSISTENCY, CONVERSATION, Parameter("id", "The message's ID")),
         response=responses.ReplyContinued,
         access=rules.write_persona,
-        partition_by=routing.conversation_in_query,
     ),
-    _Endpoint(
+    _ByConversation(
         "POST",
         "personas/{name}/stop",
         "replies.stop",
@@ -375,7 +357,6 @@ _REPLIES: Final = (
         response=responses.ReplyStatus,
         access=rules.write_persona,
         browser=rules.joined_conversation,
-        partition_by=routing.conversation_in_query,
     ),
 )
 

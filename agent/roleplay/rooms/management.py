@@ -5,6 +5,7 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Annotated, Final, NoReturn
 
 from msgspec import Meta, Raw, Struct
@@ -201,64 +202,59 @@ def _room_access(call: Call) -> Iterator[RequiredGrant]:
 
 
 _VERSION: Final = Parameter("version", "The version's name")
+_Endpoint: Final = partial(Endpoint, access=_room_access)
 API: Final = typed_api(
-    Endpoint(
+    _Endpoint(
         "GET",
         "room-content/{name}",
         RoomManagement.content,
         summary="Read a room or a version as JSON",
         query=(_VERSION,),
         response=RoomContent,
-        access=_room_access,
         operation_id="get_room_content",
     ),
-    Endpoint(
+    _Endpoint(
         "GET",
         "room-versions/{name}",
         RoomManagement.versions,
         summary="List a room's versions",
         response=RoomVersions,
-        access=_room_access,
         operation_id="list_room_versions",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "room-versions/{name}",
         RoomManagement.save_version,
         summary="Keep the content under a name",
         body=RoomVersionName,
         response=RoomVersion,
-        access=_room_access,
         operation_id="save_room_version",
     ),
-    Endpoint(
+    _Endpoint(
         "DELETE",
         "room-versions/{name}",
         RoomManagement.delete_version,
         summary="Delete a version",
         query=(required(_VERSION),),
         response=RoomVersionDeleted,
-        access=_room_access,
         operation_id="delete_room_version",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "room-versions/{name}/restore",
         RoomManagement.restore,
         summary="Return to a version",
         body=RoomVersionName,
         response=RoomRestored,
-        access=_room_access,
         operation_id="restore_room_version",
     ),
-    Endpoint(
+    _Endpoint(
         "DELETE",
         "room-participants/{name}",
         RoomManagement.remove,
         summary="Disconnect a user and revoke their tokens",
         query=(Parameter("user", "The user in the tokens", is_required=True),),
         response=RoomRemoval,
-        access=_room_access,
         operation_id="remove_room_participant",
     ),
     name="The room, percent-encoded",

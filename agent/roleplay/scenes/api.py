@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from math import inf
 from typing import Final
@@ -304,29 +305,28 @@ def _act_as_user(request: UserRequest) -> None:
 
 
 _SCOPE: Final = Parameter("scope", "local (default), or global for one order across regions")
+_Endpoint: Final = partial(Endpoint, access=_scene_access)
 API: Final = typed_api(
-    Endpoint(
+    _Endpoint(
         "GET",
         "scenes/{name}",
         SceneApi.state,
         summary="Read a scene's turn order and last sequence number",
         query=for_browsers(_SCOPE),
         response=SceneState,
-        access=_scene_access,
         browser=_granted_scene,
         operation_id="get_scene",
     ),
-    Endpoint(
+    _Endpoint(
         "DELETE",
         "scenes/{name}",
         SceneApi.delete,
         summary="Delete a scene and its events",
         query=(_SCOPE,),
         response=SceneDeleted,
-        access=_scene_access,
         operation_id="delete_scene",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "scenes/{name}/turns",
         SceneApi.set_turns,
@@ -334,10 +334,9 @@ API: Final = typed_api(
         query=(_SCOPE,),
         body=SceneTurns,
         response=SceneEvent,
-        access=_scene_access,
         operation_id="set_scene_turns",
     ),
-    Endpoint(
+    _Endpoint(
         "GET",
         "scenes/{name}/turn",
         SceneApi.turn,
@@ -348,12 +347,11 @@ API: Final = typed_api(
             _SCOPE,
         ),
         response=SceneState,
-        access=_scene_access,
         browser=_granted_scene,
         is_live=True,
         operation_id="wait_for_scene_turn",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "scenes/{name}/events",
         SceneApi.post,
@@ -361,11 +359,10 @@ API: Final = typed_api(
         query=for_browsers(_SCOPE),
         body=ScenePost,
         response=SceneEvent,
-        access=_scene_access,
         browser=_post_as_user,
         operation_id="post_to_scene",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "scenes/{name}/actions",
         SceneApi.act,
@@ -373,11 +370,10 @@ API: Final = typed_api(
         query=for_browsers(_SCOPE),
         body=SceneAction,
         response=SceneEvent,
-        access=_scene_access,
         browser=_act_as_user,
         operation_id="act_in_scene",
     ),
-    Endpoint(
+    _Endpoint(
         "GET",
         "scenes/{name}/events",
         SceneApi.events,
@@ -390,19 +386,17 @@ API: Final = typed_api(
             _SCOPE,
         ),
         response=SceneEvents,
-        access=_scene_access,
         browser=_granted_scene,
         is_live=True,
         operation_id="get_scene_events",
     ),
-    Endpoint(
+    _Endpoint(
         "POST",
         "scenes/{name}/upgrade",
         SceneApi.upgrade,
         summary="Move a scene from consensus to documents",
         query=(_SCOPE,),
         response=SceneUpgraded,
-        access=_scene_access,
         operation_id="upgrade_scene",
     ),
     name="The scene, percent-encoded",

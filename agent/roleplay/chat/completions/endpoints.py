@@ -1,6 +1,7 @@
 """Declares the OpenAI-compatible routes. Their handlers name methods of `api.CompletionsApi`."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -27,18 +28,19 @@ def openai_error(error: ApiError) -> dict[str, object]:
     return {"error": {"message": error.detail, "type": kind, "param": None, "code": error.code}, "detail": error.detail}
 
 
+_ForClients: Final = partial(Endpoint, browser=UserRequest.pass_token, accepts_api_keys=True, format_error=openai_error)
+"""A route for chat clients. Its handler checks a token's grant, since it also accepts tokens on the application API."""
+
+
 def _other_api(path: str, name: str) -> Endpoint[str]:
-    return Endpoint(
+    return _ForClients(
         "POST",
         path,
         "refuse_other_api",
         summary=f"Tell a client of OpenAI's {name} API to choose Chat Completions",
         body=Named("OtherApiRequest", {"type": "object"}),
         access=needs(),
-        browser=UserRequest.pass_token,
-        accepts_api_keys=True,
         body_bytes_max=BODY_BYTES_MAX,
-        format_error=openai_error,
         other_bases=MISTYPED_BASES,
     )
 
@@ -59,7 +61,7 @@ def _write_revocation(call: Call) -> Iterator[RequiredGrant]:
 
 API: Final = Api(
     endpoints=(
-        Endpoint(
+        _ForClients(
             "POST",
             "chat/completions",
             "complete",
@@ -75,36 +77,27 @@ API: Final = Api(
             body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),
             response=Media(("application/json", "text/event-stream"), ANYTHING),
             access=_write_persona,
-            browser=UserRequest.pass_token,  # the handler checks the grant, since it also accepts tokens on the application API
-            accepts_api_keys=True,
             body_bytes_max=BODY_BYTES_MAX,
-            format_error=openai_error,
             other_bases=MISTYPED_BASES,
         ),
         _other_api("responses", "Responses"),
         _other_api("completions", "text completions"),
-        Endpoint(
+        _ForClients(
             "GET",
             "models",
             "list_models",
             summary="List the personas that are served as models",
             response=Named("ModelList", {"type": "object", "required": ["object", "data"]}),
             access=needs(RequiredGrant("documents")),
-            browser=UserRequest.pass_token,
-            accepts_api_keys=True,
-            format_error=openai_error,
             other_bases=MISTYPED_BASES,
         ),
-        Endpoint(
+        _ForClients(
             "GET",
             "models/{name}",
             "get_model",
             summary="Describe one of those personas",
             response=Named("Model", {"type": "object", "required": ["id", "object"]}),
             access=needs(RequiredGrant("documents")),
-            browser=UserRequest.pass_token,
-            accepts_api_keys=True,
-            format_error=openai_error,
         ),
         Endpoint(
             "DELETE",
