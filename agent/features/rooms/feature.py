@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from agent.documents.subjects.erased_users import ErasedUsers
-from agent.documents.yjs.versions import RoomVersion
 from agent.features.access.spec import MEMBER_GUARD, USER_AUDIT
 from agent.features.api.spec import API
 from agent.features.control.spec import CONTROL
@@ -97,28 +96,6 @@ class DocumentRoomStore:
             self._documents.broadcasts.send(COLLECTION, name, payload)
 
 
-class DocumentRoomRecords:
-    def __init__(self, documents: YjsDocuments) -> None:
-        self._documents = documents
-        self._versions = documents.versions
-        self._key = partial(documents.key, COLLECTION)
-
-    async def remove_user(self, name: str, user: str, time: float) -> None:
-        await self._documents.remove_user(COLLECTION, name, user, time)
-
-    async def versions(self, name: str, deadline: float) -> list[RoomVersion]:
-        return await self._versions.list_all(self._key(name), deadline)
-
-    async def save_version(self, name: str, version: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
-        return await self._versions.save(self._key(name), version, snapshot, request, deadline)
-
-    async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
-        return await self._versions.load(self._key(name), version, deadline)
-
-    async def delete_version(self, name: str, version: str, deadline: float) -> bool:
-        return await self._versions.delete(self._key(name), version, deadline)
-
-
 def _room_error(error: ApiError) -> RoomError:
     return RoomError(CloseCode.DELETED if error.code == "deleted" else _CLOSE_CODES.get(error.status, CloseCode.UNAVAILABLE), error.detail)
 
@@ -136,7 +113,7 @@ class RoomsFeature(Feature):
         self._mount_with_issuer(config.signing_secret)
         if (control := agent.get(CONTROL)) is not None:
             control.report("rooms", self._report)
-        records = DocumentRoomRecords(agent.require(YJS_DOCUMENTS))
+        records = agent.require(YJS_DOCUMENTS)
         self._routes = TypedRoutes(api, management.API, management.RoomManagement(self.hub, records), agent.log)
         if config.browser is not None:
             origins, secrets = config.browser.origins, config.browser.secrets

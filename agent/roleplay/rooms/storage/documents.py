@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec import Struct
 from msgspec.msgpack import encode
@@ -20,7 +20,10 @@ from agent.documents.interface.owners import Forwarder, Operation, timeout_error
 from agent.documents.interface.service import DocumentsConfig, DocumentService, Edit, check_collection
 from agent.documents.keys import DocumentKey, check_name
 from agent.documents.yjs.admission import Admission
+from agent.documents.yjs.versions import RoomVersion
+from agent.roleplay.rooms.interfaces import Subscriber
 from agent.roleplay.rooms.storage.entries import (
+    COLLECTION,
     FIELD,
     Stored,
     admission_of,
@@ -31,7 +34,7 @@ from agent.roleplay.rooms.storage.entries import (
     stored_updates,
     write_update,
 )
-from agent.roleplay.rooms.storage.versions import YjsVersions
+from agent.roleplay.rooms.storage.versions import DELETE, LIST, LOAD, SAVE, Query, VersionStorage
 from agent.runtime.api.errors import ApiError
 
 TIMEOUT_S: Final = 10.0
@@ -134,14 +137,6 @@ def _write(append: Append, replica: Replica) -> Change:
     return write_update(replica, append.key, append.update, held)
 
 
-class Follower(Protocol):
-    def on_stored(self, update: bytes) -> None:
-        """Gets other agents' updates at least once."""
-
-    def on_admission(self, admission: Admission) -> None: ...
-    def on_deleted(self) -> None: ...
-
-
 async def _call[Q, R](forwarder: Forwarder, key: DocumentKey, operation: Operation[Q, R], query: Q, wait_s: float = 0.0) -> R:
     deadline = asyncio.get_running_loop().time() + wait_s + TIMEOUT_S
     try:
@@ -154,7 +149,7 @@ async def _call[Q, R](forwarder: Forwarder, key: DocumentKey, operation: Operati
 class Following:
     """One document's updates, from `load` until `close`. Failures raise ApiError."""
 
-    def __init__(self, forwarder: Forwarder, stream: ChangeStream, key: DocumentKey, follower: Follower) -> None:
+    def __init__(self, forwarder: Forwarder, stream: ChangeStream, key: DocumentKey, follower: Subscriber) -> None:
         self.stored_bytes = 0
         self._stream = stream
         self._forwarder = forwarder
@@ -275,7 +270,7 @@ class Following:
 
 
 class YjsDocuments:
-    """Reaches the rooms' documents from any agent. `service` is None on a client."""
+    """Reaches the rooms' documents from any agent, and implements `RoomRecords`. `service` is None on a client."""
 
     def __init__(
         self,
@@ -288,12 +283,12 @@ class YjsDocuments:
     ) -> None:
         self._streams = streams
         self.broadcasts = broadcasts
-        self.versions = YjsVersions(forwarder, service)
         self._config = config
         self._region = region
         self._forwarder = forwarder
         self._loop = asyncio.get_running_loop()
         if service is not None:
+            VersionStorage(forwarder, service)
             forwarder.handle(_POLL, partial(self._serve_poll, service))
             forwarder.handle(_APPEND, partial(self._serve_append, service))
             forwarder.handle(_REMOVE, partial(self._serve_removal, service))
@@ -302,15 +297,33 @@ class YjsDocuments:
         """The key of a room's document. Raises ApiError for a bad name, or a collection that this region may not store."""
         return DocumentKey(check_collection(self._config, self._region, collection), check_name("document ID", name))
 
-    def follow(self, collection: str, name: str, follower: Follower) -> Following:
+    def follow(self, collection: str, name: str, follower: Subscriber) -> Following:
         """Subscribe to a document's updates. Raises ApiError."""
         key = self.key(collection, name)
         return Following(self._forwarder, self._streams[key.partition], key, follower)
 
-    async def remove_user(self, collection: str, name: str, user: str, time: float) -> None:
+    async def remove_user(self, name: str, user: str, time: float) -> None:
         """Record that a user's earlier tokens no longer admit them. Raises ApiError."""
-        key = self.key(collection, name)
+        key = self.key(COLLECTION, name)
         await _call(self._forwarder, key, _REMOVE, Removal(key, user, time))
+
+    async def versions(self, name: str, deadline: float) -> list[RoomVersion]:
+        return await self._call_versions(LIST, name, deadline)
+
+    async def save_version(self, name: str, version: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
+        return await self._call_versions(SAVE, name, deadline, version, snapshot, request)
+
+    async def load_version(self, name: str, version: str, deadline: float) -> list[bytes]:
+        return await self._call_versions(LOAD, name, deadline, version)
+
+    async def delete_version(self, name: str, version: str, deadline: float) -> bool:
+        return await self._call_versions(DELETE, name, deadline, version)
+
+    async def _call_versions[R](
+        self, operation: Operation[Query, R], name: str, deadline: float, version: str = "", snapshot: bytes = b"", request: str = ""
+    ) -> R:
+        room = self.key(COLLECTION, name)
+        return await self._forwarder.call(room.partition, operation, Query(room, version, snapshot, request), deadline)
 
     async def _serve_poll(self, service: DocumentService, poll: Poll, peer: str) -> News:
         key = service.key(*poll.key)

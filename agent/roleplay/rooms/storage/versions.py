@@ -48,10 +48,10 @@ class Query(Struct, frozen=True, array_like=True):
         return DocumentKey(self.room.collection, f"{self.room.id}{SUFFIX}/#/{self.name_hash}")
 
 
-_LIST: Final = Operation("yjs.versions", Query, list[RoomVersion])
-_SAVE: Final = Operation("yjs.save_version", Query, list[RoomVersion])
-_LOAD: Final = Operation("yjs.load_version", Query, list[bytes])
-_DELETE: Final = Operation("yjs.delete_version", Query, bool)
+LIST: Final = Operation("yjs.versions", Query, list[RoomVersion])
+SAVE: Final = Operation("yjs.save_version", Query, list[RoomVersion])
+LOAD: Final = Operation("yjs.load_version", Query, list[bytes])
+DELETE: Final = Operation("yjs.delete_version", Query, bool)
 _decode_version = Decoder(RoomVersion).decode
 
 
@@ -69,39 +69,6 @@ def documents_of_versions(replica: Replica, room: DocumentKey) -> list[DocumentK
     snapshots = id_scans.between(replica, room.collection, *range_below(index.id))
     keys = [index, *(DocumentKey(room.collection, name) for name in snapshots)]
     return [key for key in keys if replica.load(key).exists]
-
-
-class YjsVersions:
-    """Lists, saves, loads and deletes a room's versions from any agent.
-
-    `service` is None on a client. Failures raise ApiError, and deadlines are in event loop time.
-    """
-
-    def __init__(self, forwarder: Forwarder, service: DocumentService | None) -> None:
-        self._forwarder = forwarder
-        if service is not None:
-            owner = _Owner(service)
-            forwarder.handle(_LIST, owner.list_all)
-            forwarder.handle(_SAVE, owner.save)
-            forwarder.handle(_LOAD, owner.load)
-            forwarder.handle(_DELETE, owner.delete)
-
-    async def list_all(self, room: DocumentKey, deadline: float) -> list[RoomVersion]:
-        return await self._call(_LIST, Query(room), deadline)
-
-    async def save(self, room: DocumentKey, name: str, snapshot: bytes, request: str, deadline: float) -> list[RoomVersion]:
-        """Returns the room's versions. `request` is an idempotency key."""
-        return await self._call(_SAVE, Query(room, name, snapshot, request), deadline)
-
-    async def load(self, room: DocumentKey, name: str, deadline: float) -> list[bytes]:
-        """Empty if there is no such version."""
-        return await self._call(_LOAD, Query(room, name), deadline)
-
-    async def delete(self, room: DocumentKey, name: str, deadline: float) -> bool:
-        return await self._call(_DELETE, Query(room, name), deadline)
-
-    async def _call[R](self, operation: Operation[Query, R], query: Query, deadline: float) -> R:
-        return await self._forwarder.call(DocumentKey(*query.room).partition, operation, query, deadline)
 
 
 def _has_lost_content(replica: Replica, room: DocumentKey) -> bool:
@@ -128,11 +95,15 @@ def _write_version(query: Query, replica: Replica) -> Change:
     return replica.write(query.index_key, listing)
 
 
-class _Owner:
-    """Serves `YjsVersions` at the owner of the room's partition."""
+class VersionStorage:
+    """Lists, saves, loads and deletes a room's versions at the owner of its partition."""
 
-    def __init__(self, service: DocumentService) -> None:
+    def __init__(self, forwarder: Forwarder, service: DocumentService) -> None:
         self._service = service
+        forwarder.handle(LIST, self.list_all)
+        forwarder.handle(SAVE, self.save)
+        forwarder.handle(LOAD, self.load)
+        forwarder.handle(DELETE, self.delete)
 
     async def _prepare(self, query: Query) -> None:
         self._service.key(query.room.collection, f"{query.index_key.id}/{query.name}")  # limits the name's length
