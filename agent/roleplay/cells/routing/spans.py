@@ -37,10 +37,6 @@ def _conversations(part: Any, counts: Counts) -> Any:
     return replace(part, items=items)
 
 
-def _memories(part: Any, counts: Counts) -> Any:
-    return replace(part, memories=[one for one in part.memories if counts(name_in(one.user or ""))])
-
-
 def _relationships(part: Any, counts: Counts) -> Any:
     return replace(part, by_user={user: aspects for user, aspects in part.by_user.items() if counts(name_in(user))})
 
@@ -84,7 +80,6 @@ SPANS: Final = {
     "chats.recent": Span(_recent),
     "chats.search": Span(_matches),
     "conversations": Span(_conversations),
-    "memories.recall": Span(_memories),
     "personas.relationships": Span(_relationships),
     INDEX_SCAN: Span(_indexed),
     EXPORT: Span(_exported, may_be_partial=True),

@@ -173,5 +173,4 @@ class Embedder:
         return f"{math.ceil(1.5 * usual_s * 10) * 100}ms"
 
     async def close(self) -> None:
-        for query in self._queries:
-            query.cancel()
+        self._queries.cancel()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from agent.core.backoff import Backoff
 from agent.documents.crdt.entries import Entry, EntryId, Kind
@@ -27,7 +27,7 @@ from agent.roleplay.chat.embeddings.vector_cache import VectorCache
 from agent.roleplay.chat.indexes import memory_model, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import Scope
 from agent.roleplay.chat.indexes.memory_model import Memory
-from agent.roleplay.chat.indexes.persona_index import PersonaIndex, memory_cache_of
+from agent.roleplay.chat.indexes.persona_index import persona_index
 from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.indexes.vector_rows import Progress
 from agent.roleplay.chat.personas import ids
@@ -67,20 +67,6 @@ class Text(NamedTuple):
     pieces: list[str]
 
 
-class Pending(Protocol):
-    @property
-    def key(self) -> DocumentKey: ...
-
-    @property
-    def texts(self) -> list[Text]: ...
-
-    @property
-    def has_more(self) -> bool: ...
-
-    def store(self, replica: Replica, records: list[bytes]) -> list[bytes] | None:
-        """`records` follow the order of `texts`. Returns those that it has stored, or None if the document must be read again."""
-
-
 class PendingMessages(NamedTuple):
     key: DocumentKey
     texts: list[Text]
@@ -91,6 +77,7 @@ class PendingMessages(NamedTuple):
     progress: Progress
 
     def store(self, replica: Replica, records: list[bytes]) -> list[bytes] | None:
+        """`records` follow the order of `texts`. Returns those that it has stored, or None if the document must be read again."""
         if replica.load(self.key).is_being_deleted:
             return []
         if vector_rows.read_progress(replica, [self.key]) != [self.stored]:
@@ -115,8 +102,11 @@ class PendingMemory(NamedTuple):
         persona = ids.parse(self.key.id).persona
         vector_rows.store_memory(replica, persona, self.key, self.memory.user, records[0])
         scope = Scope(persona, self.memory.user or "", vector_rows.model_tag(records[0]))
-        memory_cache_of(replica.store.indexes).on_embedded(replica, scope, self.key, records[0])
+        persona_index(replica.store.indexes[COLLECTION]).memory_cache.on_embedded(replica, scope, self.key, records[0])
         return records
+
+
+type Pending = PendingMessages | PendingMemory
 
 
 def _text_of(key: DocumentKey, entry: Entry) -> Text | None:
@@ -254,8 +244,7 @@ class Backlog:
         """Queue a page of each partition that has changed. Raises ApiError and NotOwnerError."""
         service = self._service
         served = self._served()
-        index = service.worker.engine.store.indexes[COLLECTION]
-        assert isinstance(index, PersonaIndex)
+        index = persona_index(service.index_of(COLLECTION))
         index.keeps_vectors = True
         identity = f"{service.state.id}.{FORMAT}.{index.signature}.{model.tag:x}"
         self._cursors = {one: cursor for one, cursor in self._cursors.items() if one in served and cursor.identity == identity}
@@ -412,7 +401,7 @@ class EmbeddingIndexer:
     async def _find(self, model: Model, keys: list[DocumentKey]) -> list[Pending]:
         memories = list(filter(memory_model.is_memory, keys))
         read = await self._service.inspect_each(memories, partial(find_memory, model))
-        found = [work for work in read.value if work is not None]
+        found: list[Pending] = [work for work in read.value if work is not None]
         by_partition = defaultdict(list)
         for key in keys:
             if key not in memories:

@@ -1,9 +1,7 @@
 """The index terms of the collection `personas`: those of memories, and the upkeep of the conversations' search index."""
 
 from collections import deque
-from collections.abc import Mapping
-from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
@@ -16,7 +14,6 @@ from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
 from agent.roleplay.chat.indexes import memory_model, message_index, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.personas.model import COLLECTION
 
 
 class Removal(NamedTuple):
@@ -43,34 +40,19 @@ class PersonaIndex(CollectionIndex[Replica]):
     keeps_vectors = False
     """Set while messages are embedded. Retention then spares the vectors of the messages that stay."""
 
-    @cached_property
-    def awaiting_rebuild(self) -> deque[DocumentKey]:
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.memory_cache = MemoryCache()
+        self.awaiting_rebuild: deque[DocumentKey] = deque()
         """The conversations whose search index a migration has dropped. `MessageSearch.rebuild` takes them."""
-        return deque()
-
-    @cached_property
-    def awaiting_rank(self) -> deque[DocumentKey]:
+        self.awaiting_rank: deque[DocumentKey] = deque()
         """The conversations whose last message has yet to be found. `FollowUps` takes them."""
-        return deque()
-
-    @cached_property
-    def awaiting_check(self) -> deque[DocumentKey]:
+        self.awaiting_check: deque[DocumentKey] = deque()
         """The conversations whose search index may hold the words of a deleted message. `FollowUps` takes them."""
-        return deque()
-
-    @cached_property
-    def deleted_elsewhere(self) -> deque[tuple[DocumentKey, DeletedBranches]]:
+        self.deleted_elsewhere: deque[tuple[DocumentKey, DeletedBranches]] = deque()
         """The branches that other replicas have just deleted. `FollowUps` takes them."""
-        return deque()
-
-    @cached_property
-    def deleted_from(self) -> deque[DocumentKey]:
+        self.deleted_from: deque[DocumentKey] = deque()
         """The conversations that have just lost messages, other than by retention. `Searches` takes them."""
-        return deque()
-
-    @cached_property
-    def memory_cache(self) -> MemoryCache:
-        return MemoryCache()
 
     def covers(self, document_id: str) -> bool:
         return super().covers(document_id) or memory_model.is_memory(DocumentKey(self.collection, document_id))
@@ -122,8 +104,7 @@ class PersonaIndex(CollectionIndex[Replica]):
                 self.awaiting_rank.append(key)
 
 
-def memory_cache_of(indexes: Mapping[str, object]) -> MemoryCache:
-    """`indexes` are a store's, by collection."""
-    index = indexes[COLLECTION]
+def persona_index(index: object) -> PersonaIndex:
+    """Narrow the type of a store's index of the collection `personas`."""
     assert isinstance(index, PersonaIndex)
-    return index.memory_cache
+    return index

@@ -23,13 +23,13 @@ class Rank(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Ranking:
     persona: str
-    user: str | None
-    """Empty for the memories about nobody, and None for all."""
+    user: str
+    """Empty for the memories about nobody."""
     now: float
     half_life: float
 
     def covers(self, memory: Memory) -> bool:
-        return self.user in (None, memory.user or "")
+        return self.user == (memory.user or "")
 
     def score(self, memory: Memory) -> float:
         return self.score_of(memory.time, memory.importance)

@@ -114,8 +114,7 @@ def store_memory(replica: Replica, persona: str, key: DocumentKey, user: str | N
     terms.exchange(replica, key, [], [term])
 
 
-def memory_pages(rows: Rows, model: Model, persona: str, user: str | None) -> Iterator[list[Row]]:
-    """Each row has a key, a document's ID and its records. `user` is empty for the lore, and None for all memories."""
-    prefix = b"" if user is None else user_key(user)
-    for page in terms.pages_with_prefix(rows, _memories_name(persona), prefix, PAGE_ROWS):
+def memory_pages(rows: Rows, model: Model, persona: str, user: str) -> Iterator[list[Row]]:
+    """Each row has a key, a document's ID and its records. `user` is empty for the lore."""
+    for page in terms.pages_with_prefix(rows, _memories_name(persona), user_key(user), PAGE_ROWS):
         yield [row for row in page if is_of(model, row[2])]

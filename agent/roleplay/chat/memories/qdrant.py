@@ -151,7 +151,7 @@ class QdrantIndex:
             self._service.log.warning("qdrant_failed", text=text)
             self._failed_at = time.monotonic()
 
-    async def search(self, persona: str, user: str | None, vector: bytes, limit: int, partitions: list[int]) -> list[str] | None:
+    async def search(self, persona: str, user: str, vector: bytes, limit: int, partitions: list[int]) -> list[str] | None:
         """The documents in these partitions with the nearest vectors of the same size. None if Qdrant cannot tell now."""
         if self._is_paused:
             return None
@@ -170,11 +170,11 @@ class QdrantIndex:
             pass
         return None
 
-    def _search(self, persona: str, user: str | None, vector: bytes, limit: int) -> list[str] | None:
+    def _search(self, persona: str, user: str, vector: bytes, limit: int) -> list[str] | None:
         collection = f"{self._prefix}{len(vector) // 4}"
         if not self._client.collection_exists(collection):
             return None
-        wanted = _having(owner=_uuid(persona, None)) if user is None else _having(user=_uuid(persona, user))
+        wanted = _having(user=_uuid(persona, user))
         points = self._client.query_points(collection, _floats(vector), query_filter=wanted, limit=limit).points
         payloads = [point.payload for point in points if point.payload]
         return [f"{payload.get('prefix', '')}{persona}/{ids.MEMORIES}/{payload['memory']}" for payload in payloads]

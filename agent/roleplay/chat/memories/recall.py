@@ -24,7 +24,7 @@ from agent.documents.keys import DocumentKey
 from agent.roleplay.chat.indexes import memory_cache, memory_model, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import CachedRows, MemoryCache, Packed, Scope
 from agent.roleplay.chat.indexes.memory_model import Memory, StoredMemory
-from agent.roleplay.chat.indexes.persona_index import memory_cache_of
+from agent.roleplay.chat.indexes.persona_index import persona_index
 from agent.roleplay.chat.indexes.ranking import Ranking
 from agent.roleplay.chat.memories.writes import key_for_user, read_stored
 from agent.roleplay.chat.personas import ids
@@ -58,9 +58,8 @@ EMPTY_USES_MAX: Final = 50_000
 """`EmptyScopes` starts again after this many look-ups, which bounds its memory."""
 
 
-def _pages(reader: Reader, persona: str, user: str | None) -> Iterator[list[Row]]:
-    prefix = b"" if user is None else memory_model.user_key(user)
-    return terms.pages_with_prefix(reader, memory_model.words_name(persona), prefix, PAGE_ROWS)
+def _pages(reader: Reader, persona: str, user: str) -> Iterator[list[Row]]:
+    return terms.pages_with_prefix(reader, memory_model.words_name(persona), memory_model.user_key(user), PAGE_ROWS)
 
 
 class EmptyScopes:
@@ -68,12 +67,12 @@ class EmptyScopes:
 
     def __init__(self, service: DocumentService) -> None:
         self._service = service
-        self._users: dict[tuple[int, str], set[str | None]] = {}
+        self._users: dict[tuple[int, str], set[str]] = {}
         """By partition and persona."""
         self._uses = 0
         service.change_listeners.append(self._on_commit)
 
-    def users(self, partition: int, persona: str) -> set[str | None]:
+    def users(self, partition: int, persona: str) -> set[str]:
         """Get the set before a scan, and add to it afterwards. A write in between has discarded it."""
         service = self._service
         if not (service.state.is_open and service.serves(partition) and time.monotonic() < service.state.lease_until):
@@ -101,17 +100,17 @@ class IndexScans:
 
     @property
     def _cache(self) -> MemoryCache:
-        return memory_cache_of(self._service.worker.engine.store.indexes)
+        return persona_index(self._service.index_of(COLLECTION)).memory_cache
 
-    async def run(self, persona: str, user: str | None, partitions: list[int], new_scan: Callable[[], MemoryScan]) -> list[MemoryScan]:
-        """`user` is empty for the lore, and None for all memories. The index must be complete."""
+    async def run(self, persona: str, user: str, partitions: list[int], new_scan: Callable[[], MemoryScan]) -> list[MemoryScan]:
+        """`user` is empty for the lore. The index must be complete."""
 
         def scan(reader: Reader) -> MemoryScan:
             return new_scan().add(_pages(reader, persona, user))
 
         home = ids.home_partition(user or persona)
-        if user is None or home not in partitions:
-            return await self._scanner.run(partitions, scan, slow=user is None)
+        if home not in partitions:
+            return await self._scanner.run(partitions, scan)
         scope = Scope(persona, user)
         if scope in self._cache:
             others = [partition for partition in partitions if partition != home]
@@ -122,15 +121,13 @@ class IndexScans:
             await self._service.on_replica(home, lambda replica: self._cache.track(replica, scope))
         return scans
 
-    async def similarities(
-        self, persona: str, user: str | None, partitions: list[int], meaning: Meaning, count: int
-    ) -> list[dict[str, float]]:
+    async def similarities(self, persona: str, user: str, partitions: list[int], meaning: Meaning, count: int) -> list[dict[str, float]]:
         """For each topic, the similarities of the `count` nearest memories, by document. Call it after `run`."""
         from agent.roleplay.chat.memories.similarity import PackedVectors, by_meaning
 
         by_server = []
         home = ids.home_partition(user or persona)
-        if user is not None and home in partitions and Scope(persona, user) in self._cache:
+        if home in partitions and Scope(persona, user) in self._cache:
             model = meaning.model
             packed, changes = await self._cached(
                 home,
@@ -141,7 +138,7 @@ class IndexScans:
             partitions = [partition for partition in partitions if partition != home]
         if partitions:
             scan = partial(by_meaning, persona=persona, user=user, meaning=meaning, count=count)
-            by_server += await self._scanner.run(partitions, scan, slow=user is None)
+            by_server += await self._scanner.run(partitions, scan)
         return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]
 
     async def _scan_cached(self, partition: int, scope: Scope, scan: MemoryScan) -> MemoryScan:
@@ -167,8 +164,7 @@ class IndexScans:
 
 class PartQuery(Struct, frozen=True, array_like=True):
     persona: str
-    users: list[str | None]
-    """None stands for all."""
+    users: list[str]
     vector: bytes
     limit: int
     now: float
@@ -216,7 +212,7 @@ def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
     return sorted(memories, key=lambda memory: (memory.score, memory.time, memory.id), reverse=True)[:limit]
 
 
-def _users_of(query: RecallQuery) -> list[str | None]:
+def _users_of(query: RecallQuery) -> list[str]:
     if query.user is None:
         return [LORE]
     return [query.user, LORE] if query.lore else [query.user]
@@ -251,7 +247,7 @@ class Recall:
         The index finds a story's memories only by its name. So when those of another story take
         places, the ranking is repeated without that story.
         """
-        users: list[str | None] = [LORE] if query.user == MANAGER_USER else [query.user, LORE]
+        users = [LORE] if query.user == MANAGER_USER else [query.user, LORE]
         whole = PartQuery(persona, users, b"", limit, time.time(), query.query, {}, is_for_prompt=True, meaning=meaning)
         while limit:
             found = (await self._gather(whole, deadline)).value
@@ -262,9 +258,7 @@ class Recall:
         return []
 
     async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
-        persona = whole.persona
-        users = whole.users
-        partitions = None if None in users else {ids.home_partition(user or persona) for user in users}
+        partitions = {ids.home_partition(user or whole.persona) for user in whole.users}
         parts = await self._requests.gather(partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
         # A memory is in two places while it moves between cells, and after two regions have given it to different users.
         by_time = [memory for part in parts for memory in part.memories if whole.memory_id in (None, memory.id)]

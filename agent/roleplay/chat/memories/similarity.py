@@ -28,20 +28,19 @@ def cosines(embeddings: list[bytes], query: bytes) -> list[float]:
     return [float(_unit(vector) @ unit) for vector in embeddings]
 
 
-def nearest(reader: Reader, persona: str, user: str | None, query: bytes, count: int, among: Container[str] | None = None) -> list[str]:
+def nearest(reader: Reader, persona: str, user: str, query: bytes, count: int, among: Container[str] | None = None) -> list[str]:
     """The documents with the most similar vectors of the query's size. Memory use does not depend on their number."""
     unit = _unit(query).astype(numpy.float32)
     layout = numpy.dtype([("scale", "<f4"), ("numbers", "i1", (len(unit),))])
     page_rows = min(PAGE_BYTES // layout.itemsize, 2000)
     name = vectors_name(persona, len(unit))
-    prefix = b"" if user is None else user_key(user)
-    pages = terms.pages_with_prefix(reader, name, prefix, page_rows)
+    pages = terms.pages_with_prefix(reader, name, user_key(user), page_rows)
     wanted = pages if among is None else ([row for row in page if row[1] in among] for page in pages)
     return list(_scan(wanted, layout, vectors.cosines, [unit], count)[0])
 
 
-def by_meaning(reader: Reader, persona: str, user: str | None, meaning: Meaning, count: int) -> list[dict[str, float]]:
-    """For each topic, the similarities of the nearest memories, by document. `user` is empty for the lore, and None for all."""
+def by_meaning(reader: Reader, persona: str, user: str, meaning: Meaning, count: int) -> list[dict[str, float]]:
+    """For each topic, the similarities of the nearest memories, by document. `user` is empty for the lore."""
     model = meaning.model
     pages = vector_rows.memory_pages(reader, model, persona, user)
     compare = partial(vectors.similarities, model)

@@ -123,7 +123,7 @@ class MessageSearch:
         """Build the indexes that a migration has dropped, one at a time. Runs forever. One that it misses is built by its next search."""
         while True:
             await asyncio.sleep(REBUILD_INTERVAL_S)
-            index = self._service.worker.engine.store.indexes.get(COLLECTION) if self._service.has_joined else None
+            index = self._service.index_of(COLLECTION) if self._service.has_joined else None
             while isinstance(index, PersonaIndex) and index.awaiting_rebuild and not is_overloaded():
                 with suppress(ApiError, NotOwnerError):
                     await self.segments([index.awaiting_rebuild.popleft()], [], [])

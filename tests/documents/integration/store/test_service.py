@@ -149,7 +149,7 @@ def test_index_is_filled_again_after_qdrant_lost_data(tmp_path, lost):
             await remember("mira", "b")  # creates the collections again
             found = None
             while found is None:  # until then, recall uses the scan
-                found = await index.search("tom", None, vector, 5, [partition_of("tom")])
+                found = await index.search("tom", "", vector, 5, [partition_of("tom")])
             assert found == [memory_model.own_key("tom", "a").id]
 
     asyncio.run(scenario())
