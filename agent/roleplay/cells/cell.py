@@ -88,6 +88,14 @@ class Cell:
             partition = self.forwarder.home()
         return await self.forwarder.call(partition, operation, query, deadline)
 
+    async def call_owners_of[R](self, wanted: set[str], operation: Operation[list[str], R], deadline: float) -> list[R]:
+        """Run an operation at this cell's owners of some names, each with its share of them."""
+
+        def share(partitions: list[int]) -> list[str]:
+            return [name for name in wanted if partition_of(name) in partitions]
+
+        return await self.forwarder.scatter(set(map(partition_of, wanted)), operation, share, deadline)
+
     def has_earlier_data(self) -> bool:
         """Only the directory's cell may bring users along. Another's would have no homes, and moves and shared lore would replace them."""
         if self._is_admitted or self.is_directory or not (self.is_home_region and self.service.has_joined):

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 from urllib.parse import unquote
 
@@ -118,8 +119,7 @@ class InlineSubjects:
         return True
 
     async def _overwrite_all(self, writes: Sequence[c.Put | c.Delete], deadline: float) -> None:
-        for start in range(0, len(writes), CONCURRENT_WRITES):
-            batch = writes[start : start + CONCURRENT_WRITES]
+        for batch in batched(writes, CONCURRENT_WRITES, strict=False):
             await asyncio.gather(*(self._overwrite(write, deadline) for write in batch))
 
     async def _overwrite(self, write: c.Put | c.Delete, deadline: float) -> None:

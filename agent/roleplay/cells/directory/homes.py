@@ -205,11 +205,7 @@ class Homes:
 
     async def known(self, names: set[str], deadline: float) -> dict[str, Home]:
         """The homes that this cell has records of."""
-
-        def share(partitions: list[int]) -> list[str]:
-            return [name for name in names if partition_of(name) in partitions]
-
-        parts = await self._cell.forwarder.scatter(set(map(partition_of, names)), _KNOWN, share, deadline)
+        parts = await self._cell.call_owners_of(names, _KNOWN, deadline)
         return {name: home for part in parts for name, home in part.items()}
 
     async def known_to_directory(self, names: set[str], deadline: float) -> dict[str, Home]:

@@ -78,11 +78,7 @@ class Placements:
 
     async def noted_among(self, users: set[str], deadline: float) -> set[str]:
         """Return the users whom this cell knows to be placed. Raises ApiError."""
-
-        def share(partitions: list[int]) -> list[str]:
-            return [user for user in users if partition_of(user) in partitions]
-
-        parts = await self._cell.forwarder.scatter(set(map(partition_of, users)), _NOTED, share, deadline)
+        parts = await self._cell.call_owners_of(users, _NOTED, deadline)
         return {user for part in parts for user in part}
 
     async def _noted_here(self, users: list[str], peer: str) -> list[str]:

@@ -377,15 +377,10 @@ class Recovery:
 
     async def _has_copy(self, name: str, record: Record | None) -> bool:
         """Return whether the backup had all of a name's data, as it was at that time."""
-        if record is not None and record.lost_at:
-            return False
-        has_arrived = record is not None and record.stage == Stage.ARRIVED
-        is_handed_over_again = record is not None and record.late_writer == self._service.state.id
-        return has_arrived or is_handed_over_again or await self._was_here(name, record)
-
-    async def _was_here(self, name: str, record: Record | None) -> bool:
         if record is not None:
-            return record.home.cell == self._cell.name
+            is_handed_over_again = record.late_writer == self._service.state.id
+            was_here = record.stage == Stage.ARRIVED or is_handed_over_again or record.home.cell == self._cell.name
+            return was_here and not record.lost_at
         if has_prefix(name):  # a backup from before it was detached
             prefix = await records.load(self._service, name_in(name))
             is_leaving = prefix is not None and prefix.stage == Stage.LEFT

@@ -81,11 +81,13 @@ class PrivateNames:
         return await self._cell.call(cell, None, _SEARCH_CELL, search, deadline)
 
     async def _search_cell(self, search: _CellSearch, peer: str) -> list[str]:
-        cell = self._cell
-        deadline = cell.now() + search.timeout_s
-        share = partial(_OwnerSearch, search.user)
-        parts = await cell.forwarder.scatter(cell.service.partitions, _SEARCH_OWNER, share, deadline)
+        parts = await self._ask_all_owners(_SEARCH_OWNER, search)
         return sorted(name for part in parts for name in part)
+
+    async def _ask_all_owners[R](self, operation: Operation[_OwnerSearch, R], search: _CellSearch) -> list[R]:
+        cell = self._cell
+        share = partial(_OwnerSearch, search.user)
+        return await cell.forwarder.scatter(cell.service.partitions, operation, share, cell.now() + search.timeout_s)
 
     async def _search_owner(self, search: _OwnerSearch, peer: str) -> list[str]:
         collections = {collection for partition in search.partitions for collection in self._cell.collections(partition)}
@@ -160,11 +162,7 @@ class PrivateNames:
         return await self._cell.call(cell, None, _OWNS_IN_CELL, search, deadline)
 
     async def _owns_in_cell(self, search: _CellSearch, peer: str) -> bool:
-        cell = self._cell
-        share = partial(_OwnerSearch, search.user)
-        deadline = cell.now() + search.timeout_s
-        parts = await cell.forwarder.scatter(cell.service.partitions, _OWNS_AT_OWNER, share, deadline)
-        return any(parts)
+        return any(await self._ask_all_owners(_OWNS_AT_OWNER, search))
 
     async def _owns_at_owner(self, search: _OwnerSearch, peer: str) -> bool:
         parts = await self._cell.scanner.run(search.partitions, partial(_names_recorded_for, search.user), slow=True)

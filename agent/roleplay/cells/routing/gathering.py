@@ -298,8 +298,7 @@ class Gathering:
         is_behind = request.operation == EXPORT and not await self._has_all_data(request.timeout_s / 4)
         operation, _ = cell.forwarder.handler_of(request.operation)
         query = operation.decode_query(request.query)
-        share_of = partial(_for_partitions, query)
-        parts = await cell.forwarder.scatter(cell.service.partitions, operation, share_of, deadline)
+        parts = await cell.forwarder.scatter(cell.service.partitions, operation, lambda share: replace(query, partitions=share), deadline)
         if request.operation == CHECK_ERASURE and not any(part.is_removing for part in parts):
             subject = query.subject
             if await self._has_joined_later(subject, deadline):  # its other partitions never get the erasure
@@ -358,7 +357,3 @@ def _remnants_in(label: str, parts: list[ErasurePart]) -> ErasurePart:
     return ErasurePart(
         is_known=False, is_done=True, pending=[], safety_copies=copies, stale_destinations=destinations, replaced_stores=stores
     )
-
-
-def _for_partitions(query: Any, partitions: list[int]) -> Any:
-    return replace(query, partitions=partitions)

@@ -183,7 +183,7 @@ class CompletionsApi:
             await turn.wait_begun()
             if self._requires_storage or turn.may_never_be_resent:
                 turn.refuse_if_unstored()
-            if turn.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
+            if turn.start.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
                 await self._pace(turn.caller.user)
             await self._model.call(call, turn, request_id)
         finally:

@@ -105,10 +105,10 @@ def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
     headers = [(field.name, field.value) for field in head.fields if field.name.startswith(_PASSED_HEADERS)]
     headers.append((b"X-Request-Id", request_id.encode()))
     headers.append((b"Pilotfish-Stored", turn.outcome().encode()))
-    if turn.shed:
-        headers.append((b"Pilotfish-Shed", turn.shed.encode()))
-    if turn.skipped:
-        headers.append((b"Pilotfish-Skipped", b"%d" % turn.skipped))
+    if turn.start.shed:
+        headers.append((b"Pilotfish-Shed", turn.start.shed.encode()))
+    if turn.start.skipped:
+        headers.append((b"Pilotfish-Skipped", b"%d" % turn.start.skipped))
     if turn.conversation:
         headers.append((b"Pilotfish-Chat", quote(turn.conversation, safe="/@:").encode()))
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED

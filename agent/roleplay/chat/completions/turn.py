@@ -40,34 +40,25 @@ class Turn:
         self.dropped = 0
         """How many of the first messages the model does not get, to make room for the block."""
         self.quotes: list[prompt.Quote] = []
+        self.start = TurnStart()
+        """The owner's response, once the turn has begun."""
         self.unstored_reason = ""
         """`BACKGROUND`, or the code of a storage error."""
         self.recorder = Recorder(calls.without_token())
         self._calls = calls
         self._zone = time_zones.zone_of(caller.time_zone)
-        self._start = TurnStart()
         self._sources: list[list[prompt.Quote]] = []
         self._begun: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()
         self._reply_settled = asyncio.Event()
 
     @property
     def conversation(self) -> str:
-        return "" if self.unstored_reason else self._start.conversation
+        return "" if self.unstored_reason else self.start.conversation
 
     @property
     def system_prompt(self) -> str:
         """Empty if the client has sent its own."""
         return "" if self.request.has_instructions else self.character.system_prompt(self.caller.display_name)
-
-    @property
-    def shed(self) -> str:
-        """The value of the header Pilotfish-Shed, or empty."""
-        return self._start.shed
-
-    @property
-    def skipped(self) -> int:
-        """The value of the header Pilotfish-Skipped, or 0."""
-        return self._start.skipped
 
     @property
     def may_never_be_resent(self) -> bool:
@@ -96,13 +87,13 @@ class Turn:
     async def begin(self, *, dry_run: bool = False) -> None:
         """Raises ApiError (401) for a revoked token."""
         try:
-            self._start = await self._begin_after_burst(self._turn_request(dry_run=dry_run))
+            self.start = await self._begin_after_burst(self._turn_request(dry_run=dry_run))
         except ApiError as error:
             if error.status == 401:
                 raise
-            self._start = TurnStart(unstored_reason=error.code)
-        self.unstored_reason = self._start.unstored_reason
-        self._sources = self._quotes_of(self._start.context)
+            self.start = TurnStart(unstored_reason=error.code)
+        self.unstored_reason = self.start.unstored_reason
+        self._sources = self._quotes_of(self.start.context)
         self.quote(self.budget_bytes)
 
     def _turn_request(self, *, dry_run: bool) -> TurnRequest:
@@ -146,8 +137,8 @@ class Turn:
     def _quotes_of(self, context: Context) -> list[list[prompt.Quote]]:
         """A client that sends a system prompt has its own copy of the card, and adds that lore itself."""
         lore: list[prompt.Quote] = []
-        if not self.request.has_instructions and self._start.query:
-            card_lore = self.character.card.lore_for(self._start.query, self.caller.display_name)
+        if not self.request.has_instructions and self.start.query:
+            card_lore = self.character.card.lore_for(self.start.query, self.caller.display_name)
             lore += [prompt.quote_lore("card", text) for text in card_lore]
         lore += [prompt.quote_lore(f"lore#{one.id}", one.content) for one in context.lore]
         if self.caller.recall is not Recall.EVERYTHING:
@@ -173,8 +164,8 @@ class Turn:
         finally:
             self._begun.set_result(refusal)
         try:
-            if self._start.reply is not None:
-                await self.recorder.record(self._start.conversation, self._start.reply)
+            if self.start.reply is not None:
+                await self.recorder.record(self.start.conversation, self.start.reply)
         except (ApiError, SidecarError) as error:
             self.unstored_reason = error.code
         finally:

@@ -92,18 +92,8 @@ class ConversationListing:
         requests.forwarder.handle(_LIST, self._part)
 
     async def page(self, query: ConversationQuery, deadline: float) -> Versioned[Response]:
-        def share(partitions: list[int]) -> ConversationQuery:
-            return replace(query, partitions=partitions)
-
-        if query.prefix:
-            name_prefix = ids.parse(query.prefix).name
-            partitions = [ids.home_partition(name_prefix)] if user_in(name_prefix) else None
-            residency = self._requests.service.residency
-            if partitions and residency and await residency.has_chats_elsewhere(user_in(name_prefix), deadline):
-                partitions = None
-            parts = await self._requests.gather(partitions, _LIST, share, deadline)
-        else:
-            parts = await self._requests.scatter(_LIST, share, deadline)
+        partitions = await self._partitions_of(query.prefix, deadline)
+        parts = await self._requests.gather(partitions, _LIST, lambda share: replace(query, partitions=share), deadline)
         summaries: dict[str, bytes | None] = {}
         for part in parts:
             for name, summary in part.items:
@@ -113,6 +103,15 @@ class ConversationListing:
         conversations = [Raw(summary) for name in names if (summary := summaries[name])]
         response: Response = {"conversations": conversations, "cursor": names[-1] if more else "", "more": more}
         return Versioned(response, merge(*(part.version for part in parts)))
+
+    async def _partitions_of(self, prefix: str, deadline: float) -> list[int] | None:
+        """None if the conversations may be in any partition of any cell."""
+        name_prefix = ids.parse(prefix).name
+        user = user_in(name_prefix)
+        residency = self._requests.service.residency
+        if not user or (residency and await residency.has_chats_elsewhere(user, deadline)):
+            return None
+        return [ids.home_partition(name_prefix)]
 
     async def _part(self, query: ConversationQuery, peer: str) -> ConversationPart:
         service = self._requests.service
