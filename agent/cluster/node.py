@@ -25,7 +25,16 @@ from agent.cluster.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoa
 from agent.cluster.gossip.invalidation import FENCE
 from agent.cluster.gossip.messages import PACKET_BYTES, Invalidation, Stream
 from agent.cluster.gossiper import Gossiper
-from agent.cluster.identity import address_bytes, advertised, decode_profile, encode_profile, own_profile, place_to_bind, version_objection
+from agent.cluster.identity import (
+    WILDCARDS,
+    address_bytes,
+    advertised,
+    decode_profile,
+    encode_profile,
+    own_profile,
+    place_to_bind,
+    version_objection,
+)
 from agent.cluster.key_rotation import KeyRotation
 from agent.cluster.keys import Keys
 from agent.cluster.local_health import MemoryTrimmer
@@ -52,6 +61,7 @@ from agent.cluster.transport.driver import Driver
 from agent.cluster.transport.sockets import SocketTransport
 from agent.cluster.validate import errors_for_setting
 from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
+from agent.core.host_port import Place
 from agent.core.security import key_bytes
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
@@ -302,6 +312,12 @@ class ClusterNode(ClusterState):
             self.publisher.publish_facts(facts, time.monotonic(), self.swim.live_count)
             if self.gateway is not None:
                 self.gateway.on_own(facts.endpoints)
+
+    def advertised_place(self, advertise: str, bound: Place) -> Place:
+        """Return where other members reach a listener of this agent. One on a wildcard address is at the host that gossip uses."""
+        if not advertise and bound[0] in WILDCARDS and (member := self.swim.member(self.name)) is not None:
+            return place_of(member.address, member.port)[0], bound[1]
+        return advertised(advertise, bound)
 
     def admin_at(self, address: str) -> None:
         """Advertise the admin API's address."""

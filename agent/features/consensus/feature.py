@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from agent.cluster.discovery import parse_place
-from agent.cluster.identity import WILDCARDS, advertised
-from agent.cluster.swim.members import place_of
 from agent.consensus import health_text, member_state
 from agent.consensus.gossip_directory import GossipDirectory
 from agent.consensus.machine.registry import Registry
@@ -42,7 +40,8 @@ class ConsensusFeature(Feature):
     async def start(self) -> None:
         agent = self.agent
         assert agent.settings.consensus is not None
-        self.consensus, self.state = await start_consensus(agent, agent.settings.consensus, agent.require(CLUSTER), agent.require(API))
+        node = agent.require(CLUSTER)
+        self.consensus, self.state = await start_consensus(agent, agent.settings.consensus, node, agent.require(API))
         self.hierarchy = agent.get(HIERARCHY)
         agent.provide(CONSENSUS, self.consensus)
         agent.provide(STATE, self.state)
@@ -50,7 +49,6 @@ class ConsensusFeature(Feature):
         if (control := agent.get(CONTROL)) is not None:
             control.report("consensus", self._report)
             control.report("commands", self._commands_report)
-        node = agent.require(CLUSTER)
         if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
             from agent.consensus.hierarchy.retired_regions import announce_retired_regions
             from agent.consensus.state.retired_regions import RetiredRegions
@@ -189,14 +187,6 @@ def _refuse_renaming(config: ConsensusConfig, region: str) -> None:
 
 def places(node: ClusterNode, bind: str, advertise: str) -> tuple[Place, Callable[[int], Place]]:
     """Return the bind address, and a function from the bound port to the advertised address."""
-    bound, port = host_and_port(bind)
-
-    def own_place(bound_port: int) -> Place:
-        if advertise:
-            return advertised(advertise, (bound, bound_port))
-        if bound not in WILDCARDS:
-            return bound, bound_port
-        member = node.swim.member(node.name)
-        return (place_of(member.address, member.port)[0] if member is not None else advertised("", (bound, bound_port))[0]), bound_port
-
-    return (parse_place(bind, 0) if port else (bound, 0)), own_place
+    host, port = host_and_port(bind)
+    place = parse_place(bind, 0) if port else (host, 0)
+    return place, lambda bound_port: node.advertised_place(advertise, (host, bound_port))

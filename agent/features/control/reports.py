@@ -54,35 +54,8 @@ def caching_report(agent: AgentContext, lookups: int, hits: int) -> CachingRepor
     return CachingReport(responses=dict(+responses), objects=dict(+objects), prefetches=dict(+prefetches))
 
 
-def usable_layers(agent: AgentContext) -> dict[str, bool]:
-    """Return whether each configured cache layer works in full."""
-    layers = {}
-    if agent.get(OBJECTS) is not None or any(one.service.cache.enabled for one in agent.path.clusters.values()):
-        layers["l1"] = True
-    for tier in agent.get(TIERS) or ():
-        has_open_breaker = any(node.reads.state or node.writes.state for node in tier.client.node_pool.serving)
-        layers[tier.name] = tier.available and not has_open_breaker
-    return layers
-
-
 class _Totals:
     """One service's counters since the agent started."""
-
-    __slots__ = (
-        "answered",
-        "asked",
-        "duration_s",
-        "errors",
-        "first_bytes",
-        "latency",
-        "own",
-        "probes",
-        "probes_open",
-        "requests",
-        "started",
-        "tunnels_ended",
-        "tunnels_opened",
-    )
 
     def __init__(self, counters: ServiceCounters | None = None) -> None:
         self.requests = self.errors = self.asked = self.answered = self.own = self.started = 0
@@ -209,7 +182,15 @@ class Reports:
         return caching_report(self._agent, sum(one.asked for one in totals), sum(one.answered for one in totals))
 
     def cache_layers(self) -> dict[str, bool]:
-        return usable_layers(self._agent)
+        """Return whether each configured cache layer works in full."""
+        agent = self._agent
+        layers = {}
+        if agent.get(OBJECTS) is not None or any(one.service.cache.enabled for one in agent.path.clusters.values()):
+            layers["l1"] = True
+        for tier in agent.get(TIERS) or ():
+            has_open_breaker = any(node.reads.state or node.writes.state for node in tier.client.node_pool.serving)
+            layers[tier.name] = tier.available and not has_open_breaker
+        return layers
 
     def targets(self) -> PerformanceTargets | None:
         declared = self._agent.objectives

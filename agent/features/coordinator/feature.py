@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cluster.identity import advertised
 from agent.consensus.gossip_directory import GossipDirectory
-from agent.core.host_port import host_and_port
+from agent.core.host_port import host_and_port, join_address
 from agent.features.access.spec import SYSTEM_TOKEN
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER
@@ -75,11 +75,6 @@ class CoordinatorFeature(Feature):
         await self.coordinator.stop()
 
 
-def feature_parts(specs: Iterable[FeatureSpec]) -> list[Callable[[Context], Part]]:
-    """The parts that other features register."""
-    return [resolve(reference) for spec in specs for reference in spec.coordinator_parts]
-
-
 async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> Coordinator:
     """Start a replica. Raises OSError if it cannot listen or read a required file."""
     api = agent.get(API)
@@ -98,7 +93,7 @@ async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> C
     )
     context.pods.connect(config.scaling.kubernetes, agent.log)
     stream = await start_stream(agent, config.agents, fleet)
-    coordinator = Coordinator(context, [*parts(config), *feature_parts(agent.specs)], describe(), stream)
+    coordinator = Coordinator(context, parts(config, agent.specs), describe(), stream)
     try:
         await coordinator.start()
     except OSError as error:
@@ -120,7 +115,7 @@ async def start_stream(agent: AgentContext, config: CoordinatorAgents, fleet: Fl
     except OSError as error:
         await stream.stop()
         raise OSError(f"coordinator.agents: {error}") from None
-    stream.address = f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
+    stream.address = join_address(*address)
     if node is not None:
         directory = GossipDirectory(node)
         stream.announce = lambda leads: directory.advertise_coordinator(address, leads)
@@ -128,8 +123,8 @@ async def start_stream(agent: AgentContext, config: CoordinatorAgents, fleet: Fl
     return stream
 
 
-def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
-    """Return the factories of the built-in parts."""
+def parts(config: CoordinatorConfig, specs: Iterable[FeatureSpec]) -> list[Callable[[Context], Part]]:
+    """Return the factories of the built-in parts, and of those that other features register."""
     return [
         AgentsPart,
         shards_part,
@@ -138,6 +133,7 @@ def parts(config: CoordinatorConfig) -> list[Callable[[Context], Part]]:
         *([EtcdCompactionPart] if config.store.kind == "etcd" else []),
         lambda context: rollouts_part(context, LATENCY_BOUNDS_S),
         lambda context: ConsolePart(context, LATENCY_BOUNDS_S),
+        *(resolve(reference) for spec in specs for reference in spec.coordinator_parts),
     ]
 
 
@@ -146,7 +142,7 @@ def document(specs: Iterable[FeatureSpec]) -> dict[str, Any]:
     config = CoordinatorConfig()
     store = make_store(config.store, "")
     context = Context(Fleet(1), store, Audit(store, "", time), Logger("error"), config, "", monotonic, time)
-    return Coordinator(context, [*parts(config), *feature_parts(specs)], "").document
+    return Coordinator(context, parts(config, specs), "").document
 
 
 def endpoints(specs: Iterable[FeatureSpec]) -> str:

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from agent.cache.objects.core.config import HotConfig, ObjectsConfig
     from agent.cache.redis.tier import RedisTier
     from agent.cluster.node import ClusterNode
-    from agent.runtime.api.server import ApiServer
 
 ORIGIN_BYTES: Final = 48
 REGION_BYTES: Final = 64
@@ -144,12 +143,11 @@ def _join_regions(
     l2 = tiers.get("l2")
     if l2 is None:
         return  # every agent reads L3 directly and receives its invalidations
-    near = l2
     coherence.placement = Placement(coherence.service, region, l2.client, l2.names.consumer_prefix)
     coherence.service.reader.on_l3_read = coherence.placement.on_l3_read
 
     async def sweep_near() -> None:
-        await sweep(near, lambda key: coherence.swept(key.namespace))
+        await sweep(l2, lambda key: coherence.swept(key.namespace))
 
     coherence.listener = StreamConsumer(
         region,
@@ -170,10 +168,24 @@ def _join_regions(
 
 class ObjectsFeature(Feature):
     async def start(self) -> None:
-        agent = self.agent
-        assert agent.settings.objects is not None
-        self.service, self.coherence = start_objects(agent, agent.settings.objects, agent.require(API))
-        agent.provide(OBJECTS, self.service)
+        agent, config = self.agent, self.agent.settings.objects
+        assert config is not None
+        server = agent.require(API)
+        region, writer = _truncate(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
+        tiers = agent.get(TIERS)
+        service = self.service = ObjectService(config, tiers or [], region, writer)
+        self.coherence = start_coherence(agent, config, service, region, writer)
+        if config.hot.keys:
+            start_hot(agent, config.hot, service)
+        if config.ahead is not None:
+            from agent.cache.objects.prefetch import ObjectPrefetcher
+
+            ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
+            service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
+            service.endings.append(ahead.stop)
+        server.mount(endpoints.API, ObjectsApi(service, server))
+        service.start()
+        agent.provide(OBJECTS, service)
 
     def started(self) -> None:
         self.coherence.start()  # needs running tiers
@@ -195,25 +207,6 @@ class ObjectsFeature(Feature):
     async def stop(self) -> None:
         await self.coherence.close()
         await self.service.stop()
-
-
-def start_objects(agent: AgentContext, config: ObjectsConfig, server: ApiServer) -> tuple[ObjectService, Coherence]:
-    """Start the object service on the agent's tiers and register its API routes."""
-    region, writer = _truncate(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
-    tiers = agent.get(TIERS)
-    service = ObjectService(config, tiers or [], region, writer)
-    coherence = start_coherence(agent, config, service, region, writer)
-    if config.hot.keys:
-        start_hot(agent, config.hot, service)
-    if config.ahead is not None:
-        from agent.cache.objects.prefetch import ObjectPrefetcher
-
-        ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
-        service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
-        service.endings.append(ahead.stop)
-    server.mount(endpoints.API, ObjectsApi(service, server))
-    service.start()
-    return service, coherence
 
 
 def origin(agent_id: str) -> str:

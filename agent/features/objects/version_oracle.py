@@ -3,7 +3,7 @@
 import asyncio
 import json
 from base64 import b64decode
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agent.cache.objects.core import version as v
 from agent.cache.objects.core.version import Version, VersionError
@@ -22,14 +22,11 @@ RAISES_MAX: Final = 8
 KNOWN_MAX: Final = 1_024
 
 
-class VersionFloor:
+class VersionFloor(NamedTuple):
     """A key's floor as read from the group. `revision` is its entry's revision, or 0 if there is no entry."""
 
-    __slots__ = ("revision", "version")
-
-    def __init__(self, version: Version | None, revision: int) -> None:
-        self.version = version
-        self.revision = revision
+    version: Version | None
+    revision: int
 
 
 class ConsensusOracle:

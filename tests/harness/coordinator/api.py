@@ -49,7 +49,7 @@ class Replicas(LoopThread):
 
         config = self.config
         context = Context(Fleet(config.agents_max), self.store, Audit(self.store, name, wall), Logger("error"), config, name, now, wall)
-        coordinator = Coordinator(context, [*parts(config), *made], "test")
+        coordinator = Coordinator(context, [*parts(config, specs=()), *made], "test")
         await coordinator.start()
         return coordinator
 
