@@ -127,15 +127,12 @@ class Identity(Struct, frozen=True):
     started_at: float
 
 
-class Subscription:
+class Subscription(Struct):
     """A local subscription to a topic."""
 
-    __slots__ = ("digest", "take")
-
-    def __init__(self, take: Callable[[bytes], None]) -> None:
-        self.take = take
-        self.digest = b""
-        """Digest of the last applied document."""
+    take: Callable[[bytes], None]
+    digest: bytes = b""
+    """Digest of the last applied document."""
 
 
 class ControlClient:
@@ -156,7 +153,6 @@ class ControlClient:
         log: Logger,
         keys: Callable[[], tuple[bytes, ...]] = tuple,
         tls: MutualTls | None = None,
-        random: Random | None = None,
         document_cache: DocumentCache | None = None,
     ) -> None:
         self.identity = identity
@@ -185,7 +181,7 @@ class ControlClient:
         self._keys = keys
         self._tls = tls
         self._document_cache = document_cache
-        self._random = random or Random(SystemRandom().getrandbits(64))
+        self._random = Random(SystemRandom().getrandbits(64))
         self._loop = asyncio.get_running_loop()
         self._instance = self._random.getrandbits(62) | 1
         self._sections: dict[str, Callable[[], Any]] = {}
@@ -334,8 +330,8 @@ class ControlClient:
             connection.send(self._registration())
             self._unsent_topics.clear()
             self._await_welcome()
-            await shielded(connection.ended)
-            self.last_error = connection.why or "the coordinator closed the connection"
+            await shielded(connection.link.ended)
+            self.last_error = connection.link.why or "the coordinator closed the connection"
         except (OSError, ValueError) as error:  # an invalid host name raises UnicodeError
             self.last_error = f"{address[0]}:{address[1]}: {str(error) or type(error).__name__}"
             if isinstance(error, TimeoutError) and connect_s > RECONNECT_S:
@@ -343,7 +339,7 @@ class ControlClient:
         finally:
             if self._timer is not None:
                 self._timer.cancel()
-            connection.close("the agent is shutting down")
+            connection.link.close("the agent is shutting down")
             self._connection = None
             registered, self.connected = self.connected, False
         if registered:
@@ -458,7 +454,7 @@ class ControlClient:
             connection.send(Subscribe(topic, self._subscriptions[topic].digest))
         self._encoder.begin_again()
         self._reported_at = float("-inf")
-        self.coordinator = welcome.coordinator or connection.coordinator
+        self.coordinator = welcome.coordinator or connection.link.name
         self.connected = True
         if self._timer is not None:
             self._timer.cancel()

@@ -47,29 +47,16 @@ class CoordinatorConnection:
         self.counters = counters
         self._on_message = take
         self._loop = asyncio.get_running_loop()
-        self._link = Link(self, self._loop, dials=True, handshake_s=patience_s)
+        self.link = Link(self, self._loop, dials=True, handshake_s=patience_s)
+        """Has the coordinator's name once it has authenticated, and the reason if this side has closed the connection."""
         self._timeout_s = patience_s
         self._messages = TokenBucket(MESSAGES_PER_S, MESSAGES_MAX, self._loop.time())
         self._bytes = TokenBucket(BYTES_PER_S, BYTES_MAX, self._loop.time())
 
     @property
-    def coordinator(self) -> str:
-        """The peer's name, once it has authenticated."""
-        return self._link.name
-
-    @property
-    def why(self) -> str:
-        """The reason for closing, if this side closed the connection."""
-        return self._link.why
-
-    @property
-    def ended(self) -> asyncio.Future[None]:
-        return self._link.ended
-
-    @property
     def full(self) -> bool:
         """Whether the send queue is backed up."""
-        return self._link.waiting_bytes > WAITING_BYTES_MAX
+        return self.link.waiting_bytes > WAITING_BYTES_MAX
 
     async def open(self, place: Place) -> None:
         """Raises OSError or TimeoutError."""
@@ -78,28 +65,24 @@ class CoordinatorConnection:
             tls_options = {"ssl": self.tls.client_context(), "server_hostname": "", "ssl_handshake_timeout": self._timeout_s}
         try:
             async with asyncio.timeout(self._timeout_s):
-                await self._loop.create_connection(lambda: self._link, place[0], place[1], **tls_options)
-                await shielded(self._link.proved)
+                await self._loop.create_connection(lambda: self.link, place[0], place[1], **tls_options)
+                await shielded(self.link.proved)
         except ssl.SSLError as error:
-            self._link.abort("connection failed")
+            self.link.abort("connection failed")
             raise OSError(f"TLS: {error}") from None
         except BaseException:
-            self._link.abort("connection failed")
+            self.link.abort("connection failed")
             raise
 
     def send(self, *messages: FromAgent) -> None:
         """Send the messages in one write."""
-        if self._link.open:
+        if self.link.open:
             for message in messages:
-                self._link.queue(Frame("", SERVICE, 0, 0, encode(message)))
-            self._link.flush()
-
-    def close(self, why: str) -> None:
-        """Close after flushing queued messages."""
-        self._link.close(why)
+                self.link.queue(Frame("", SERVICE, 0, 0, encode(message)))
+            self.link.flush()
 
     def abort(self, reason: str) -> None:
-        self._link.abort(reason)
+        self.link.abort(reason)
 
     # -- link callbacks
 

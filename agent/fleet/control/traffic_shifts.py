@@ -1,6 +1,7 @@
 """Applies rollout traffic splits from the coordinator. They take effect at once and survive reloads."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -41,7 +42,7 @@ class TrafficShifts:
         self._is_installed = True
         for name in sorted(services.keys() - self._followed):
             self._followed.add(name)
-            self._follow(f"shifts/{name}", self._subscriber(name))
+            self._follow(f"shifts/{name}", partial(self._apply, name))
         known = self._with_discovered(services)
         changed = {name: service for name, service in shifted(known, self._shifts()).items() if service is not known[name]}
         self._agent.path.shifted_to = {name: shift.to for name, shift in self._shifts().items() if name in changed}
@@ -58,11 +59,9 @@ class TrafficShifts:
         """Add the Kubernetes Services, marked as having endpoints that their configuration does not list."""
         return {**{name: replace(service, discovered=True) for name, service in self._agent.discovered_services.items()}, **services}
 
-    def _subscriber(self, name: str) -> Callable[[bytes], None]:
-        return lambda document: self._apply(name, msgspec.json.decode(document, type=Shift))
-
-    def _apply(self, name: str, shift: Shift) -> None:
+    def _apply(self, name: str, document: bytes) -> None:
         """Apply a shift. If the local services cannot support it, change nothing and raise ValueError, which goes to the coordinator."""
+        shift = msgspec.json.decode(document, type=Shift)
         is_looked_up = is_discovered(shift.to) and self._agent.path.discover is not None
         error = "" if is_looked_up else shift_error(self._services(), name, shift)
         if error:

@@ -8,6 +8,8 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from msgspec import Struct, field
+
 from agent.core import releases
 from agent.fleet.control.core import lease
 from agent.fleet.control.core.lease import LivenessDetector, Timings
@@ -53,19 +55,16 @@ VERSION_CHARS_MAX: Final = 32
 """Keeps a refusal within the size limit of `Redirect.reason`."""
 
 
-class _StreamState:
+class _StreamState(Struct):
     """The state of one agent's stream."""
 
-    __slots__ = ("entered", "former", "free_at", "listener", "pace")
-
-    def __init__(self) -> None:
-        self.entered = False
-        self.former = 0
-        """The previous instance with this name."""
-        self.free_at = 0.0
-        """When the previous instance's lease has certainly expired."""
-        self.listener = DeltaDecoder()
-        self.pace: ReportInterval | None = None
+    entered: bool = False
+    former: int = 0
+    """The previous instance with this name."""
+    free_at: float = 0.0
+    """When the previous instance's lease has certainly expired."""
+    listener: DeltaDecoder = field(default_factory=DeltaDecoder)
+    pace: ReportInterval | None = None
 
 
 class AgentCommandError(Exception):

@@ -177,8 +177,21 @@ def _new_root(now: float, signs_from: float, life_s: float) -> Root:
 
 
 def _builder(public_key: ec.EllipticCurvePublicKey, now: float, expires: float, is_ca: bool) -> x509.CertificateBuilder:
-    usage = x509.KeyUsage(
-        digital_signature=not is_ca,
+    return (
+        x509.CertificateBuilder()
+        .public_key(public_key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime.fromtimestamp(now - CLOCK_SKEW_S, UTC))
+        .not_valid_after(datetime.fromtimestamp(expires, UTC))
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(key_usage(signs_data=not is_ca, is_ca=is_ca), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+    )
+
+
+def key_usage(*, signs_data: bool, is_ca: bool) -> x509.KeyUsage:
+    return x509.KeyUsage(
+        digital_signature=signs_data,
         key_cert_sign=is_ca,
         crl_sign=is_ca,
         content_commitment=False,
@@ -187,16 +200,6 @@ def _builder(public_key: ec.EllipticCurvePublicKey, now: float, expires: float, 
         key_agreement=False,
         encipher_only=False,
         decipher_only=False,
-    )
-    return (
-        x509.CertificateBuilder()
-        .public_key(public_key)
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.fromtimestamp(now - CLOCK_SKEW_S, UTC))
-        .not_valid_after(datetime.fromtimestamp(expires, UTC))
-        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
-        .add_extension(usage, critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
     )
 
 

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Collection, Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct, structs
@@ -101,9 +102,7 @@ def _stated(holder: dict[str, Any], kind: str, name: str) -> Decimal:
 
 
 def _application_limit(spec: dict[str, Any], name: str) -> Decimal:
-    def limit(holder: dict[str, Any]) -> Decimal:
-        return _stated(holder, "limits", name)
-
+    limit = partial(_stated, kind="limits", name=name)
     init = spec.get("initContainers") or ()
     sidecars = sum(limit(one) for one in init if one.get("restartPolicy") == "Always")
     steps = [limit(one) for one in init if one.get("restartPolicy") != "Always"]

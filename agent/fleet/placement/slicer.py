@@ -270,7 +270,7 @@ def _split_hot(draft: Draft, rules: Rules) -> int:
     maximum = min(len(draft.members) * rules.slices_per_member_max, SLICES_MAX)
     least = min(len(draft.members) * rules.slices_per_member_min, SLICES_MAX)
     splits = 0
-    waiting = sorted((piece for piece in draft.pieces if piece.end - piece.start > 1), key=lambda piece: (piece.load, -piece.start))
+    waiting = sorted((piece for piece in draft.pieces if piece.end - piece.start > 1), key=_split_order)
     while waiting and len(draft.pieces) < maximum:
         piece = waiting.pop()
         if piece.load <= HOT / len(draft.pieces) and len(draft.pieces) >= least:
@@ -281,20 +281,12 @@ def _split_hot(draft: Draft, rules: Rules) -> int:
         splits += 1
         for part in (piece, draft.pieces[draft.pieces.index(piece) + 1]):
             if part.end - part.start > 1:
-                _put(waiting, part)
+                insort(waiting, part, key=_split_order)
     return splits
 
 
-def _put(waiting: list[DraftSlice], part: DraftSlice) -> None:
-    low, high = 0, len(waiting)
-    key = (part.load, -part.start)
-    while low < high:
-        middle = (low + high) // 2
-        if (waiting[middle].load, -waiting[middle].start) < key:
-            low = middle + 1
-        else:
-            high = middle
-    waiting.insert(low, part)
+def _split_order(piece: DraftSlice) -> tuple[float, int]:
+    return piece.load, -piece.start
 
 
 def _names(names: Collection[str]) -> str:

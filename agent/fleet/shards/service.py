@@ -2,9 +2,11 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.identity import advertised
+from agent.core.host_port import join_address
 from agent.fleet.control.core.sections import AppliedMap, UsedSet
 from agent.fleet.discovery.messages import DeclaredShards
 from agent.fleet.placement.document import STRENGTH, MapError, ShardMap, decode, table_of
@@ -36,12 +38,6 @@ RESETS_INTERVAL_S: Final = 2.0
 """Reset requests are reported within this time, before their owner is declared dead."""
 HAND_OVER_S: Final = 10.0
 """How long a departing agent waits for others to take over its shards."""
-
-
-def follow_frames(exchange: Exchange) -> None:
-    """Call when the application accepts an upgrade. A Close frame can only be sent at a known boundary between messages."""
-    if exchange.tunnel_filter is None and exchange.head.upgrade.lower() == b"websocket":
-        exchange.tunnel_filter = UnkeyedSocket()
 
 
 def rekey_sockets(connections: list[object], use: ShardUse, requests: OwnedRequests, now: float) -> None:
@@ -131,11 +127,10 @@ class Sharding:
         control = self._control
         if member is None:
             member = self.members[name] = ShardSetState(name, self._agent.loop.time())
-            state = member
-            member.shards.register_owner = lambda address: self._learn_owner(state, address)
+            member.shards.register_owner = partial(self._learn_owner, member)
             if control is not None:
                 member.shards.lease_until = lambda: control.lease_until
-                control.follow(f"shards/{name}", lambda document: self._apply_map(state, document))
+                control.follow(f"shards/{name}", partial(self._apply_map, member))
         return member
 
     @property
@@ -179,7 +174,8 @@ class Sharding:
         policy, use = exchange.policy, self._agent.path.owned_shards
         if policy is None or policy.cluster.name != APPLICATION:
             return
-        follow_frames(exchange)
+        if exchange.tunnel_filter is None and exchange.head.upgrade.lower() == b"websocket":
+            exchange.tunnel_filter = UnkeyedSocket()  # a Close frame can only be sent at a known boundary between messages
         if use is not None and (policy.shards is None or policy.shards.places != use.places):  # it changed during the handshake
             self._socket_keying = None
 
@@ -288,8 +284,7 @@ class Sharding:
             return ""
         place = parse_address(bound)
         assert place is not None, "bound"
-        host, port = advertised(advertise, place)
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return join_address(*advertised(advertise, place))
 
     def _ingress_host(self) -> str:
         """Return the host to which the ingress is bound, if it is only one. Owners know a relayer by that address."""

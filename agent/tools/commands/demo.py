@@ -15,6 +15,7 @@ from agent.cli.admin_client import Admin, AdminError
 from agent.cli.argument_types import duration
 from agent.cli.commands.status import Snapshot, fetch_snapshot, lines, table
 from agent.tools.demo.children import end_children, hold_address, start_child
+from agent.tools.demo.process import environment
 from agent.tools.demo.stop_signals import StopSignals
 from agent.tools.demo.traffic import Traffic
 
@@ -76,9 +77,8 @@ class Demo:
         config = folder / "demo.yaml"
         config.write_text(self.configuration(), encoding="utf-8")
         command = [sys.executable, "-m", "agent", "agent", "--config", str(config)]
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("PILOTFISH_")}
         with (folder / "agent.log").open("w", encoding="utf-8") as log:
-            self.children["agent"] = start_child(command, stderr=log, env=clean)
+            self.children["agent"] = start_child(command, stderr=log, env=environment())
         admin = Admin(self.admin)
         deadline = time.monotonic() + READY_S
         while self.children["agent"].poll() is None and time.monotonic() < deadline:

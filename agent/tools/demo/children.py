@@ -50,20 +50,16 @@ def end_children(running: Iterable[subprocess.Popen[str]], number: signal.Signal
 def free_address(wanted: str) -> str:
     """Return the address, or a free port on the same host if it is in use."""
     host, port = parse_address(wanted) or ("127.0.0.1", 0)
-    with socket.socket() as sock:
+    with contextlib.suppress(OSError), socket.socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore TIME_WAIT sockets from the last run
+        sock.bind((host, port))
+        return f"{host}:{sock.getsockname()[1]}"
+    with socket.socket() as other:
         try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore TIME_WAIT sockets from the last run
-            sock.bind((host, port))
-            return f"{host}:{sock.getsockname()[1]}"
-        except OSError:
-            sock.close()
-            with socket.socket() as other:
-                try:
-                    other.bind((host, 0))
-                except OSError as error:
-                    raise OSError(error.errno, error.strerror, wanted) from None
-                return f"{host}:{other.getsockname()[1]}"
-    return wanted
+            other.bind((host, 0))
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, wanted) from None
+        return f"{host}:{other.getsockname()[1]}"
 
 
 def hold_address(wanted: str) -> tuple[str, socket.socket]:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any, Final
 
 from agent.fleet.control.client import ControlClient
@@ -55,7 +56,7 @@ def control_agent(data: bytes) -> None:
 class _Line:
     """Records messages sent to a coordinator."""
 
-    coordinator = "odd"
+    link = SimpleNamespace(name="odd")
     full = False
 
     def __init__(self) -> None:

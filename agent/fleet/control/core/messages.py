@@ -165,8 +165,8 @@ class Unreadable(Exception):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_agent_decoder = msgspec.msgpack.Decoder(FromAgent)
-_coordinator_decoder = msgspec.msgpack.Decoder(FromCoordinator)
+_agent_decoder: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)
+_coordinator_decoder: msgspec.msgpack.Decoder[FromCoordinator] = msgspec.msgpack.Decoder(FromCoordinator)
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError, MemoryError, OverflowError)
 
 encode = _encoder.encode
@@ -174,21 +174,18 @@ encode = _encoder.encode
 
 def from_agent(data: bytes) -> FromAgent:
     """Raises Unreadable."""
-    if len(data) > REPORT_BYTES_MAX:
-        raise Unreadable(f"found {len(data)} bytes, expected at most {REPORT_BYTES_MAX}")
-    try:
-        message: FromAgent = _agent_decoder.decode(data)
-    except _UNREADABLE as error:
-        raise Unreadable(str(error)) from None
-    return message
+    return _decode(_agent_decoder, data, REPORT_BYTES_MAX)
 
 
 def from_coordinator(data: bytes) -> FromCoordinator:
     """Raises Unreadable."""
-    if len(data) > MESSAGE_BYTES_MAX:
-        raise Unreadable(f"found {len(data)} bytes, expected at most {MESSAGE_BYTES_MAX}")
+    return _decode(_coordinator_decoder, data, MESSAGE_BYTES_MAX)
+
+
+def _decode[T](decoder: msgspec.msgpack.Decoder[T], data: bytes, bytes_max: int) -> T:
+    if len(data) > bytes_max:
+        raise Unreadable(f"found {len(data)} bytes, expected at most {bytes_max}")
     try:
-        message: FromCoordinator = _coordinator_decoder.decode(data)
+        return decoder.decode(data)
     except _UNREADABLE as error:
         raise Unreadable(str(error)) from None
-    return message

@@ -12,7 +12,7 @@ from agent.fleet.coordinator.access_control import caller
 from agent.fleet.coordinator.api.body import read_body
 from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.rollouts.core.steps import RolloutPlan, bar
-from agent.fleet.coordinator.rollouts.declared import SOURCE, DeclaredRollouts
+from agent.fleet.coordinator.rollouts.declared import SOURCE, declared_plan
 from agent.fleet.coordinator.rollouts.model import Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.fleet.coordinator.rollouts.responses import HistoryEntry, RestartStatus, RolloutStatus
 from agent.fleet.coordinator.rollouts.runner import RolloutsPart
@@ -39,18 +39,14 @@ _RESTART_ACTION: Final = {"action": f"One of {', '.join(RESTART_ACTIONS)}"}
 def rollouts_part(context: Context, bounds_s: tuple[float, ...]) -> RolloutsPart:
     """Build the part together with its endpoints."""
     part = RolloutsPart(context, bounds_s)
-    declared = DeclaredRollouts(part)
-    part.follow_annotations = declared.follow
-    routes = RolloutRoutes(part, declared)
-    part.handlers = routes
+    routes = part.handlers = RolloutRoutes(part)
     context.problem_sources["rollout"] = routes.problems
     return part
 
 
 class RolloutRoutes:
-    def __init__(self, part: RolloutsPart, declared: DeclaredRollouts) -> None:
+    def __init__(self, part: RolloutsPart) -> None:
         self._part = part
-        self._declared = declared
 
     # -- traffic shifts
 
@@ -79,7 +75,7 @@ class RolloutRoutes:
             self._part.fence()
             await self._part.recover()
             service = request.match_info["service"]
-            declared = self._declared.plan_of(service)
+            declared = declared_plan(self._part.context.fleet.agents.values(), service)
             if declared is not None and declared.to != plan.to:
                 raise ApiError(409, "conflict", f"{_source(service)} overrides this command: it names {declared.to}", NO)
             rollout = await self._part.start(service, declared or plan, caller(request).name, is_declared=declared is not None)
@@ -131,7 +127,6 @@ class RolloutRoutes:
     def _describe(self, rollout: Rollout) -> RolloutStatus:
         part, name = self._part, rollout.service
         observation, reason = part.observations.get(name, (None, ""))
-        active = rollout.phase in ("running", "paused")
         is_ended = rollout.history[-1].action == "ended" or (rollout.phase == "done" and not rollout.share)
         missing, unreachable = part.missing(name), part.missing(name, "suspect", "dead")
         refused = part.context.fleet.failed(f"shifts/{name}")
@@ -149,7 +144,7 @@ class RolloutRoutes:
             "share": rollout.share,
             "step": rollout.step + 1 if rollout.share else 0,
             "steps": len(rollout.plan.shares()),
-            "now": reason if active and rollout.phase == "running" else rollout.history[-1].reason,
+            "now": reason if rollout.phase == "running" else rollout.history[-1].reason,
             "requests": observation.new.answered if observation is not None else 0,
             "evidence": {
                 "errors": round(observation.errors, 2) if observation is not None else 0.0,

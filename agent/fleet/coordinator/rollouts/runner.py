@@ -1,7 +1,8 @@
 """Runs rollouts: shifts traffic in steps, rolls back, and restarts agents in order."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord, AgentState
 from agent.fleet.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
 from agent.fleet.coordinator.rollouts.core.steps import Move, RolloutPlan, StepObservation, judge, problems
+from agent.fleet.coordinator.rollouts.declared import ACTOR, declared_plans
 from agent.fleet.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.fleet.coordinator.rollouts.recovery import REASON, forgotten_shifts, is_volatile, recovered, shift_of
 from agent.fleet.coordinator.rollouts.restarts import Watch, advance, chosen
@@ -92,7 +94,6 @@ class RolloutsPart(Part):
         self.rollouts: dict[str, Rollout] = {}
         self.observations: dict[str, tuple[StepObservation, str]] = {}
         """Each service's latest observation, and the reason for the resulting decision."""
-        self.follow_annotations: Callable[[], Awaitable[None]] | None = None
         self.restart: Restart | None = None
         self._analyses: dict[str, CanaryAnalysis] = {}
         self._evaluated_at: dict[str, float] = {}
@@ -125,8 +126,7 @@ class RolloutsPart(Part):
                 async with self.decision_lock:
                     if self.context.fleet.old_leases_expired():  # the agents have reported, so their latest split is known
                         await self.recover()
-                        if self.follow_annotations is not None:
-                            await self.follow_annotations()
+                        await self._follow_annotations()
                     for rollout in list(self.rollouts.values()):
                         await self._evaluate(rollout)
                     self._publish_thresholds()
@@ -140,7 +140,7 @@ class RolloutsPart(Part):
         """Activate a stored rollout and publish its shift to agents."""
         before = self.rollouts.get(rollout.service)
         self.rollouts[rollout.service] = rollout
-        if rollout.phase in ("running", "paused") and rollout.service not in self._analyses:
+        if rollout.is_active and rollout.service not in self._analyses:
             self._analyses[rollout.service] = CanaryAnalysis(rollout, self._bounds_s)
         shift = shift_of(rollout, self.context)
         if before is None or shift != shift_of(before, self.context):
@@ -183,7 +183,7 @@ class RolloutsPart(Part):
 
     async def _evaluate(self, rollout: Rollout) -> None:
         name, now = rollout.service, self.context.now()
-        if rollout.phase not in ("running", "paused") or now - self._evaluated_at.get(name, 0.0) < rollout.plan.window:
+        if not rollout.is_active or now - self._evaluated_at.get(name, 0.0) < rollout.plan.window:
             return
         self._evaluated_at[name] = now
         if not rollout.shard_set and (sharded := with_shard_set(rollout, self.context.fleet.agents.values())).shard_set:
@@ -271,7 +271,7 @@ class RolloutsPart(Part):
     async def start(self, service: str, plan: RolloutPlan, actor: str, is_declared: bool = False) -> Rollout:
         """Start a rollout. A declared one waits for its callers, instead of being refused without them. Raises ApiError."""
         known = self.rollouts.get(service)
-        if known is not None and known.phase in ("running", "paused"):
+        if known is not None and known.is_active:
             raise ApiError(
                 409, "conflict", f"{service}: a rollout to {known.plan.to} is {known.phase}: roll it back or finish it first", NO
             )
@@ -302,6 +302,36 @@ class RolloutsPart(Part):
         del self.rollouts[name]
         self._discovered_versions.pop(name, None)
         self.observations.pop(name, None)
+
+    # -- annotations
+
+    async def _follow_annotations(self) -> None:
+        """An annotation starts one rollout. After a rollback or an end, only a new annotation or a command starts another."""
+        plans = declared_plans(self.context.fleet.agents.values())
+        for rollout in list(self.rollouts.values()):
+            service = rollout.service.partition(":")[0]
+            if service in plans:
+                name, plan = plans[service]
+                await self._retire_if_outdated(rollout, plan if name == rollout.service else None)
+        for name, plan in plans.values():
+            if plan is not None:
+                with suppress(ApiError):  # at the limit of rollouts
+                    await self._apply_annotation(name, plan)
+
+    async def _retire_if_outdated(self, rollout: Rollout, plan: RolloutPlan | None) -> None:
+        is_replaced = plan is not None and plan.to != rollout.plan.to and (rollout.is_declared or rollout.is_in_use)
+        if is_replaced or (plan is None and rollout.is_declared):
+            reason = f"the annotation names {plan.to}" if plan is not None else "the annotation has been removed"
+            retired = replace(rollout, is_declared=False)
+            await self.change(retired, "back" if rollout.is_active else rollout.phase, 0.0, "ended", reason, ACTOR)
+
+    async def _apply_annotation(self, name: str, plan: RolloutPlan) -> None:
+        rollout = self.rollouts.get(name)
+        if rollout is None or not (rollout.is_declared or rollout.is_in_use):
+            await self.start(name, plan, ACTOR, is_declared=True)
+        elif not rollout.is_declared or (rollout.is_active and rollout.plan != plan):
+            changed = replace(rollout, plan=plan, step=plan.step_at(rollout.share), is_declared=True)
+            await self.change(changed, rollout.phase, rollout.share, "changed", "it follows the annotations", ACTOR)
 
     # -- rolling restarts
 

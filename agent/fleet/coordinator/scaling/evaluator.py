@@ -27,12 +27,13 @@ from agent.fleet.coordinator.scaling.policy import ScalingDecision, ScalingPolic
 from agent.fleet.coordinator.scaling.rollouts import ReplicaFloor, floors
 from agent.fleet.coordinator.scaling.status_cache import HEARTBEAT, STANDINGS
 from agent.fleet.coordinator.scaling.webhook import WebhookError
-from agent.fleet.coordinator.store.interfaces import OutcomeUnknown, Store, StoreError, StoreUnavailable, Term, TermOver
+from agent.fleet.coordinator.store.interfaces import OutcomeUnknown, Store, StoreError, StoreUnavailable, Term, TermOver, read_values
 from agent.fleet.kubernetes.client import KubernetesError
 
 POLICIES: Final = "policies/scaling/"
 LOADS: Final = "scaling/loads/"
 SERVICES_MAX: Final = 256
+UNDECIDED: Final = ScalingStatus(at=0, current=0, replicas=0)
 AT_ONCE: Final = 16
 """Maximum concurrent reads from Kubernetes."""
 GATHER_S: Final = 8.0
@@ -154,7 +155,7 @@ class ScalingPart(Part):
     async def lead(self, term: Term) -> None:
         context = self.context
         autoscalers = await self._read()
-        self.declared = {entry.key.removeprefix(DECLARED): entry.value for entry in (await context.store.list(DECLARED))[0]}
+        self.declared = await read_values(context.store, DECLARED)
         self.autoscalers, self.term = autoscalers, term
         actuator = Actuator(context.config.scaling)
         self._learning = asyncio.create_task(self._learn(list(autoscalers.values())))
@@ -200,14 +201,11 @@ class ScalingPart(Part):
     async def _read(self) -> dict[str, Autoscaler]:
         store = self.context.store
         found: dict[str, Autoscaler] = {}
-        statuses = {entry.key.removeprefix(STANDINGS): entry.value for entry in (await store.list(STANDINGS))[0]}
-        for entry in (await store.list(POLICIES))[0]:
-            name = entry.key.removeprefix(POLICIES)
-            status = (
-                msgspec.json.decode(statuses[name], type=ScalingStatus) if name in statuses else ScalingStatus(at=0, current=0, replicas=0)
-            )
+        statuses = await read_values(store, STANDINGS)
+        for name, policy in (await read_values(store, POLICIES)).items():
+            status = msgspec.json.decode(statuses[name], type=ScalingStatus) if name in statuses else UNDECIDED
             try:
-                found[name] = Autoscaler(name, read_stored_policy(entry.value), status, self.context.now(), self._may_train(found))
+                found[name] = Autoscaler(name, read_stored_policy(policy), status, self.context.now(), self._may_train(found))
             except msgspec.MsgspecError as error:  # affects only this service
                 self.context.log.warning("scaling_failed", service=name, text=f"its policy cannot be read, set it again: {error}")
         return found
@@ -409,9 +407,7 @@ class ScalingPart(Part):
             await self.context.audit.commit(event, puts, [DECLARED + name], term=term)
             self.declared.pop(name, None)
         if autoscaler is None:
-            autoscaler = autoscalers[name] = Autoscaler(
-                name, policy, ScalingStatus(at=0, current=0, replicas=0), self.context.now(), self._may_train(autoscalers)
-            )
+            autoscaler = autoscalers[name] = Autoscaler(name, policy, UNDECIDED, self.context.now(), self._may_train(autoscalers))
         elif not autoscaler.follow(policy):
             return
         self._learning = asyncio.create_task(self._learn([autoscaler], self._learning))

@@ -7,6 +7,7 @@ Source: k8s.io/metrics, `pkg/apis/external_metrics/v1beta1`. The Kubernetes API 
 import asyncio
 import re
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -55,13 +56,10 @@ def application(status_cache: StatusCache, config: ExternalMetrics) -> web.Appli
             return _status(404, "NotFound", "the server could not find the requested resource")
 
     app = web.Application(middlewares=[admit], client_max_size=4_096)
-    metrics = _Metrics(status_cache)
     app.router.add_get("/healthz", _healthz)
-    app.router.add_get("/apis", _groups)
-    app.router.add_get(f"/apis/{GROUP}", _group)
-    app.router.add_get(f"/apis/{VERSION}", _resources)
-    app.router.add_get(f"/apis/{VERSION}/namespaces/{{namespace}}/{{metric}}", metrics.values)
-    app.router.add_get("/openapi/v2", _openapi)
+    for path, document in _DISCOVERY.items():
+        app.router.add_get(path, partial(_document, document))
+    app.router.add_get(f"/apis/{VERSION}/namespaces/{{namespace}}/{{metric}}", partial(_values, status_cache))
     return app
 
 
@@ -79,37 +77,31 @@ async def _refusal(request: web.Request, config: ExternalMetrics) -> web.Respons
     return None
 
 
-class _Metrics:
-    def __init__(self, status_cache: StatusCache) -> None:
-        self._status_cache = status_cache
-
-    async def values(self, request: web.Request) -> web.Response:
-        """Return metric values. Errors are returned as a `Status`, on which an HPA keeps its replica count."""
-        metric = request.match_info["metric"]
-        if metric not in (REPLICAS, LOAD):
-            return _status(404, "NotFound", f"found metric {metric[:80]!r}, expected {REPLICAS} or {LOAD}")
-        try:
-            wanted = selector(request.query.get("labelSelector", ""))
-        except ValueError as error:
-            return _status(400, "BadRequest", str(error))
-        if wanted.keys() - {LABEL}:
-            return _status(400, "BadRequest", f"found labels {sorted(wanted)}, expected {LABEL}")
-        try:
-            statuses = await self._status_cache.standings()
-        except StoreError as error:
-            return _status(503, "ServiceUnavailable", str(error))
-        if LABEL in wanted:
-            statuses = in_namespace(statuses, request.match_info["namespace"])
-        found = {name: status for name, status in sorted(statuses.items()) if wanted.get(LABEL, name) == name}
-        items = [item for name, status in found.items() if (item := _item(metric, name, status)) is not None]
-        if not items:
-            return _status(
-                404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')} in this namespace"
-            )
-        if len(items) > 1:  # an HPA would sum them
-            text = f"labelSelector: found none, expected a selector such as {LABEL}={next(iter(found))}: there are {len(items)} services"
-            return _status(400, "BadRequest", text)
-        return web.json_response({"kind": "ExternalMetricValueList", "apiVersion": VERSION, "metadata": {}, "items": items})
+async def _values(status_cache: StatusCache, request: web.Request) -> web.Response:
+    """Return metric values. Errors are returned as a `Status`, on which an HPA keeps its replica count."""
+    metric = request.match_info["metric"]
+    if metric not in (REPLICAS, LOAD):
+        return _status(404, "NotFound", f"found metric {metric[:80]!r}, expected {REPLICAS} or {LOAD}")
+    try:
+        wanted = selector(request.query.get("labelSelector", ""))
+    except ValueError as error:
+        return _status(400, "BadRequest", str(error))
+    if wanted.keys() - {LABEL}:
+        return _status(400, "BadRequest", f"found labels {sorted(wanted)}, expected {LABEL}")
+    try:
+        statuses = await status_cache.standings()
+    except StoreError as error:
+        return _status(503, "ServiceUnavailable", str(error))
+    if LABEL in wanted:
+        statuses = in_namespace(statuses, request.match_info["namespace"])
+    found = {name: status for name, status in sorted(statuses.items()) if wanted.get(LABEL, name) == name}
+    items = [item for name, status in found.items() if (item := _item(metric, name, status)) is not None]
+    if not items:
+        return _status(404, "NotFound", f"no fresh decision of the coordinator for {wanted.get(LABEL, 'any service')} in this namespace")
+    if len(items) > 1:  # an HPA would sum them
+        text = f"labelSelector: found none, expected a selector such as {LABEL}={next(iter(found))}: there are {len(items)} services"
+        return _status(400, "BadRequest", text)
+    return web.json_response({"kind": "ExternalMetricValueList", "apiVersion": VERSION, "metadata": {}, "items": items})
 
 
 def _item(metric: str, service: str, status: ScalingStatus) -> dict[str, Any] | None:
@@ -155,28 +147,21 @@ def _status(code: int, reason: str, message: str) -> web.Response:
 
 _VERSIONS: Final = {"groupVersion": VERSION, "version": "v1beta1"}
 _GROUP: Final = {"name": GROUP, "versions": [_VERSIONS], "preferredVersion": _VERSIONS}
+_RESOURCES: Final = [
+    {"name": name, "singularName": "", "namespaced": True, "kind": "ExternalMetricValueList", "verbs": ["get"]} for name in (REPLICAS, LOAD)
+]
+_DISCOVERY: Final = {
+    "/apis": {"kind": "APIGroupList", "apiVersion": "v1", "groups": [_GROUP]},
+    f"/apis/{GROUP}": {"kind": "APIGroup", "apiVersion": "v1", **_GROUP},
+    f"/apis/{VERSION}": {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": VERSION, "resources": _RESOURCES},
+    "/openapi/v2": {"swagger": "2.0", "info": {"title": "Pilotfish", "version": "v1beta1"}, "paths": {}},
+}
+"""The documents that the API server requests from every extension, by path."""
+
+
+async def _document(document: object, request: web.Request) -> web.Response:
+    return web.json_response(document)
 
 
 async def _healthz(request: web.Request) -> web.Response:
     return web.Response(text="ok")
-
-
-async def _groups(request: web.Request) -> web.Response:
-    return web.json_response({"kind": "APIGroupList", "apiVersion": "v1", "groups": [_GROUP]})
-
-
-async def _group(request: web.Request) -> web.Response:
-    return web.json_response({"kind": "APIGroup", "apiVersion": "v1", **_GROUP})
-
-
-async def _resources(request: web.Request) -> web.Response:
-    resources = [
-        {"name": name, "singularName": "", "namespaced": True, "kind": "ExternalMetricValueList", "verbs": ["get"]}
-        for name in (REPLICAS, LOAD)
-    ]
-    return web.json_response({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": VERSION, "resources": resources})
-
-
-async def _openapi(request: web.Request) -> web.Response:
-    """The API server requests an OpenAPI document from every extension."""
-    return web.json_response({"swagger": "2.0", "info": {"title": "Pilotfish", "version": "v1beta1"}, "paths": {}})

@@ -6,7 +6,6 @@ causes a 409 instead of being overwritten.
 
 import os
 import re
-from collections.abc import Mapping
 from time import monotonic
 from typing import Any, Final
 
@@ -21,8 +20,8 @@ _VERSION: Final = re.compile(r"[0-9a-z]{1,63}")
 class ScaleClient:
     """A client for scale subresources. Call `close` when done."""
 
-    def __init__(self, config: KubernetesApi, environment: Mapping[str, str] = os.environ) -> None:
-        self._server = config.server or own_cluster(environment)
+    def __init__(self, config: KubernetesApi) -> None:
+        self._server = config.server or own_cluster(os.environ)
         self._cluster = Kubernetes(self._server, config.token_file, config.authorities, TIMEOUT_S)
         self._versions: dict[tuple[str, str], str] = {}
         """The API version of each resource that has been used, by group and plural name."""

@@ -3,6 +3,7 @@
 import asyncio
 import uuid
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
@@ -11,7 +12,7 @@ from agent.core.host_port import host_and_port, host_of, join_address
 from agent.fleet.coordinator.config import CoordinatorTls
 from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.scaling.autoscaler import UNKNOWN, Autoscaler
-from agent.fleet.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics
+from agent.fleet.coordinator.scaling.config import CoordinatorScaling, ExternalMetrics, KedaScaler
 from agent.fleet.coordinator.scaling.core.engine import Decision
 from agent.fleet.coordinator.scaling.core.targets import round_up
 from agent.fleet.coordinator.scaling.external import application
@@ -81,21 +82,20 @@ class Actuator:
 
 
 class ScalerServers:
-    """The configured HPA and KEDA servers, run on every replica. `addresses` holds their bound addresses by name."""
+    """The configured HPA and KEDA servers, run on every replica."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._config = context.config.scaling
-        self.status_cache = StatusCache(context.store, context.now, context.wall)
-        self.addresses: dict[str, str] = {}
+        self._status_cache = StatusCache(context.store, context.now, context.wall)
 
     async def serve(self) -> None:
         """Serve until cancelled."""
         async with asyncio.TaskGroup() as group:
             if self._config.external_metrics is not None:
-                group.create_task(self._keep("external_metrics", lambda: self._external(self._config.external_metrics)))
+                group.create_task(self._keep("external_metrics", partial(self._external, self._config.external_metrics)))
             if self._config.keda is not None:
-                group.create_task(self._keep("keda", self._keda))
+                group.create_task(self._keep("keda", partial(self._keda, self._config.keda)))
 
     async def _keep(self, name: str, serve: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a server, retrying if it cannot listen, without affecting the others."""
@@ -106,10 +106,9 @@ class ScalerServers:
                 self._context.log.warning("scaling_not_served", what=name, text=str(error))
             await asyncio.sleep(AGAIN_S)
 
-    async def _external(self, config: ExternalMetrics | None) -> None:
-        assert config is not None
+    async def _external(self, config: ExternalMetrics) -> None:
         tls = ApiTls(CoordinatorTls(certificate=config.tls.certificate, key=config.tls.key, authorities=config.tls.authorities))
-        app = application(self.status_cache, config)
+        app = application(self._status_cache, config)
         runner = make_runner(app, shutdown_timeout=1.0)
         await runner.setup()
         try:
@@ -121,14 +120,11 @@ class ScalerServers:
         finally:
             await runner.cleanup()
 
-    async def _keda(self) -> None:
+    async def _keda(self, config: KedaScaler) -> None:
         from agent.fleet.coordinator.scaling import keda
 
-        config = self._config.keda
-        assert config is not None
         host = host_of(config.listen)
-        await keda.serve(config, self.status_cache, lambda port: self._listening("keda", join_address(host, port)))
+        await keda.serve(config, self._status_cache, lambda port: self._listening("keda", join_address(host, port)))
 
     def _listening(self, name: str, address: str) -> None:
-        self.addresses[name] = address
         self._context.log.info("scaling_served", what=name, address=address)

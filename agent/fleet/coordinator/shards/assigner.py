@@ -22,7 +22,7 @@ from agent.fleet.coordinator.shards.planner import Change, ShardPlanner
 from agent.fleet.coordinator.shards.policy import OperatorOverrides, PlacementHistory, ShardPolicy
 from agent.fleet.coordinator.shards.views import AppliedPlan
 from agent.fleet.coordinator.store import lenient
-from agent.fleet.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, Term, TooLarge
+from agent.fleet.coordinator.store.interfaces import OutcomeUnknown, StoreUnavailable, Term, TooLarge, read_values
 from agent.fleet.placement.document import STRENGTH, decode, encode
 from agent.runtime.api.errors import NO, ApiError
 
@@ -110,9 +110,9 @@ class ShardsPart(Part):
 
     async def _read(self, controller: ShardController) -> None:
         store = self.context.store
-        policies = {entry.key.removeprefix(POLICIES): entry.value for entry in (await store.list(POLICIES))[0]}
-        maps = {entry.key.removeprefix(MAPS): entry.value for entry in (await store.list(MAPS))[0]}
-        histories = {entry.key.removeprefix(PASTS): entry.value for entry in (await store.list(PASTS))[0]}
+        policies = await read_values(store, POLICIES)
+        maps = await read_values(store, MAPS)
+        histories = await read_values(store, PASTS)
         overrides = await store.get(OVERRIDES_KEY)
         if overrides is not None:
             controller.overrides = msgspec.json.decode(overrides.value, type=OperatorOverrides)

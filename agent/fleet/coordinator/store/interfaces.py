@@ -108,6 +108,12 @@ class Store(Protocol):
         """Close the connections. Terms that were not resigned expire."""
 
 
+async def read_values(store: Store, prefix: str) -> dict[str, bytes]:
+    """Return the values under a prefix, by the rest of their keys and in that order. Raises StoreUnavailable."""
+    entries, _ = await store.list(prefix)
+    return {entry.key.removeprefix(prefix): entry.value for entry in entries}
+
+
 def check_commit(puts: Mapping[str, bytes], deletes: Collection[str], expect: Mapping[str, int]) -> None:
     """Raises TooLarge, or ValueError for a key that is put and deleted."""
     count = len(puts) + len(deletes) + len(expect)

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
@@ -60,12 +61,8 @@ class _Stream:
         self.unsent: dict[Query, bytes] = {}
         self._wake = asyncio.Event()
 
-    def push(self, topic: _Topic) -> None:
-        self.unsent[topic.query] = topic.message
-        self._wake.set()
-
-    def push_own(self, message: bytes) -> None:
-        self.unsent[OWN_POD] = message
+    def push(self, query: Query, message: bytes) -> None:
+        self.unsent[query] = message
         self._wake.set()
 
     async def send(self, hello: Hello) -> None:
@@ -177,7 +174,7 @@ class DiscoveryServer:
         zone = node.metadata.labels.get("topology.kubernetes.io/zone", "") if node else ""
         sender = asyncio.create_task(stream.send(Hello(zone, 2 * len(self.streams) / HANDSHAKES_PER_S)))
         try:
-            with self.follow_pod(request.query.get("pod", ""), stream.push_own):
+            with self.follow_pod(request.query.get("pod", ""), partial(stream.push, OWN_POD)):
                 async for message in stream.socket:
                     if message.type is WSMsgType.ERROR:
                         break
@@ -202,7 +199,7 @@ class DiscoveryServer:
             self._refresh(topic)
         topic.streams.add(stream)
         stream.queries.add(query)
-        stream.push(topic)
+        stream.push(topic.query, topic.message)
 
     def _unsubscribe(self, stream: _Stream, query: Query) -> None:
         if query in stream.queries:
@@ -256,7 +253,7 @@ class DiscoveryServer:
         if message != topic.message:
             topic.message = message
             for stream in topic.streams:
-                stream.push(topic)
+                stream.push(topic.query, topic.message)
 
     def _track(self, topic: _Topic, terms: set[Term]) -> None:
         for term in topic.terms - terms:

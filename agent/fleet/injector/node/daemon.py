@@ -148,10 +148,10 @@ class NodeDaemon:
                 with listener.accept()[0] as connection:
                     self._serve_cni_plugin(connection)
 
-    def _report(self, subject: str, event: str, error: Exception) -> None:
+    def _report(self, subject: str, error: Exception) -> None:
         if self._problems.get(subject) != str(error):
             self._problems[subject] = str(error)
-            self._log.warning(event, subject=subject, error=str(error))
+            self._log.warning("pod not redirected", subject=subject, error=str(error))
 
     def _serve_cni_plugin(self, connection: socket.socket) -> None:
         connection.settimeout(REQUEST_TIMEOUT_S)
@@ -175,10 +175,10 @@ class NodeDaemon:
                 with open(self._paths.namespaces / name, "rb") as namespace:
                     self._serve_waiting_pod(namespace.fileno())
             except NotRedirected as error:
-                self._report(name, "pod not redirected", error)
+                self._report(name, error)
             except OSError as error:
                 if error.errno not in (errno.ENOENT, errno.EINVAL):  # the runtime is creating or removing the namespace
-                    self._report(name, "pod not redirected", error)
+                    self._report(name, error)
 
     def _serve_waiting_pod(self, namespace: int) -> None:
         connection = connect_to_gate(namespace)

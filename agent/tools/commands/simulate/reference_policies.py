@@ -27,7 +27,6 @@ class Arc:
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        self.used = 0
         self.recent = NodeList(1)
         self.frequent = NodeList(2)
         self.recent_ghosts: OrderedDict[int, None] = OrderedDict()
@@ -54,7 +53,6 @@ class Arc:
         else:
             self._forget(evicted)
             self.recent.push(node)
-        self.used = self.recent.count + self.frequent.count
         return evicted
 
     def _forget(self, evicted: list[Node]) -> None:
@@ -95,7 +93,6 @@ class Lirs:
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        self.used = 0
         self.lir_max = max(1, min(int(capacity * LIR_SHARE), capacity - 1))
         self.lirs = 0
         self.stack: OrderedDict[int, Node | None] = OrderedDict()

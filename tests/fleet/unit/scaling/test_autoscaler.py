@@ -154,7 +154,7 @@ def test_webhook_receives_only_changes() -> None:
     autoscaler = Autoscaler("web", ScalingPolicy(max_replicas=20, metrics=CPU), NOTHING, 0.0)
 
     def told(before: int, replicas: int) -> bool:
-        found = autoscaler.should_notify(Decision(before, replicas, replicas, (), None, None, ()), None)
+        found = autoscaler.should_notify(Decision(before, replicas, replicas, None, None, ()), None)
         if found:
             autoscaler.pending_replicas = replicas
         return found

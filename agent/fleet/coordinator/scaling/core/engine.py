@@ -240,7 +240,6 @@ class Decision(Struct, frozen=True):
     before: int
     replicas: int
     asked: int
-    wants: tuple[MetricRecommendation, ...]
     load: float | None
     predicted_load: float | None
     reasons: tuple[str, ...]
@@ -275,9 +274,9 @@ class Engine:
         wants = tuple(self._want(now, target, seen) for target in policy.metrics)
         reasons = [one.why for one in wants]
         if current == 0 and policy.min_replicas:
-            return Decision(0, 0, 0, wants, seen.load, None, ("disabled: scaled to 0 replicas externally, below min_replicas",))
+            return Decision(0, 0, 0, seen.load, None, ("disabled: scaled to 0 replicas externally, below min_replicas",))
         if not policy.min_replicas and (current == 0 or (seen.stalled_s >= policy.idle and not seen.least)):
-            return self._at_zero(seen, wants)
+            return self._at_zero(seen)
         known = [one.replicas for one in wants if one.replicas is not None]
         recommended = max(known, default=current)
         if len(known) < len(wants) and recommended < current:
@@ -308,7 +307,7 @@ class Engine:
         limited = self.pace.limited(now, current, steady, policy.behavior)
         if limited != steady:
             reasons.append(f"limited to {limited} by the behavior policies")
-        return self._bounded(seen, limited, recommended, wants, ahead[1] if ahead is not None else None, reasons)
+        return self._bounded(seen, limited, recommended, ahead[1] if ahead is not None else None, reasons)
 
     def _want(self, now: float, target: Target, seen: Observation) -> MetricRecommendation:
         wanted = want(target, seen.replicas, seen.readings, self.policy.behavior, seen.each)
@@ -318,31 +317,23 @@ class Engine:
         ready = round_up(seen.each * sum(reading.ready for reading in seen.readings))
         return steps.review(now, wanted, seen.replicas, ready, seen.load or 0.0)
 
-    def _bounded(
-        self,
-        seen: Observation,
-        desired: int,
-        recommended: int,
-        wants: tuple[MetricRecommendation, ...],
-        predicted_load: float | None,
-        reasons: list[str],
-    ) -> Decision:
+    def _bounded(self, seen: Observation, desired: int, recommended: int, predicted_load: float | None, reasons: list[str]) -> Decision:
         policy = self.policy
         replicas = max(min(desired, policy.max_replicas), policy.min_replicas, 1)
         if replicas != desired:
             reasons.append(f"limited to {replicas} by min_replicas and max_replicas")
         chosen = mix(replicas, policy.pools, policy.spot_share) if policy.pools else None
-        return Decision(seen.replicas, replicas, recommended, wants, seen.load, predicted_load, tuple(reasons), chosen)
+        return Decision(seen.replicas, replicas, recommended, seen.load, predicted_load, tuple(reasons), chosen)
 
-    def _at_zero(self, seen: Observation, wants: tuple[MetricRecommendation, ...]) -> Decision:
+    def _at_zero(self, seen: Observation) -> Decision:
         if not seen.load and not seen.asked and not seen.least:
             none = mix(0, self.policy.pools, self.policy.spot_share) if self.policy.pools else None
             reason = f"no request for {seen.stalled_s:.0f} s" if seen.replicas else "no requests"
-            return Decision(seen.replicas, 0, 0, wants, seen.load, None, (reason,), none)
+            return Decision(seen.replicas, 0, 0, seen.load, None, (reason,), none)
         recommended = max(round_up((seen.load or 0.0) / self.replica_capacity) if self.replica_capacity else 1, 1, seen.least)
         counted = seen.load and self.policy.forecast.metric == "requests"
         reason = f"{seen.load:.3g} requests per second" if counted else seen.because or "a waiting request or a wake-up call"
-        return self._bounded(seen, recommended, recommended, wants, None, [f"woken: {reason} and no replica"])
+        return self._bounded(seen, recommended, recommended, None, [f"woken: {reason} and no replica"])
 
     def _learn(self, wall: float, load: float) -> None:
         """Feed the forecaster each minute's mean load."""
