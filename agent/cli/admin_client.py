@@ -9,12 +9,12 @@ from http.client import HTTPResponse
 from typing import TYPE_CHECKING
 
 from agent.cli import http_client
+from agent.cli.http_client import TIMEOUT_S
 from agent.cli.responses import Response, decode
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-TIMEOUT_S = 5.0
 FAN_OUT_TIMEOUT_S = 20.0
 """Timeout for requests that fan out to every member and wait for unresponsive ones."""
 
@@ -118,10 +118,10 @@ class Admin:
         return AdminError(f"{self.address}{path}: {status} {message}")
 
     @contextmanager
-    def download(self, path: str) -> Iterator[HTTPResponse]:
+    def download(self, path: str, timeout_s: float = http_client.STREAM_IDLE_S) -> Iterator[HTTPResponse]:
         """A successful response whose body the caller streams. Raises AdminError."""
         try:
-            with agent_request(self.address, "GET", path, stream=True, timeout_s=http_client.STREAM_IDLE_S) as response:
+            with agent_request(self.address, "GET", path, stream=True, timeout_s=timeout_s) as response:
                 if response.status != 200:
                     raise self._refusal(path, response.status, response.read())
                 yield response
@@ -130,11 +130,6 @@ class Admin:
 
     def events(self, path: str) -> Iterator[tuple[str, object]]:
         """Name and data of each server-sent event, until the agent ends the stream. Raises AdminError."""
-        try:
-            with agent_request(self.address, "GET", path, stream=True) as response:
-                if response.status != 200:
-                    raise self._refusal(path, response.status, response.read())
-                for name, data in http_client.server_sent_events(response):
-                    yield name, json.loads(data)
-        except (OSError, ValueError) as error:
-            raise self._failure(path, error) from error
+        with self.download(path, TIMEOUT_S) as response:
+            for name, data in http_client.server_sent_events(response):
+                yield name, json.loads(data)

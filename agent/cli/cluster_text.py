@@ -9,7 +9,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 from agent.cluster.status import HealthStatus, KeysChanged, Member, Wan
 from agent.core.statuses import EventGap
 from agent.features.cluster.bodies import ClusterHealth, Keys, MemberEvent
@@ -49,6 +49,11 @@ def ago(seconds: float) -> str:
     return f"{seconds:.0f}s"
 
 
+def clock(at: float) -> str:
+    """Format Unix time as a local date and time."""
+    return datetime.fromtimestamp(at).isoformat(" ", "seconds")
+
+
 def _level(health: HealthStatus | None) -> Text:
     if health is None:
         return Text("-", style="bright_black")
@@ -75,7 +80,7 @@ def members(rows: list[Member]) -> RenderableType:
             "-" if load is None else f"{load['cpu']:.0%}",
             "-" if load is None else str(load["in_flight"]),
         )
-    return Group(table, _totals(counts(rows)))
+    return Group(table, _totals({state: sum(row["state"] == state for row in rows) for state in COLOURS}))
 
 
 def wan(found: Wan) -> RenderableType:
@@ -100,13 +105,6 @@ def wan(found: Wan) -> RenderableType:
         summary.append(f"  {plain(name)}: ")
         summary.append("unreachable" if rtt_ms is None else f"{rtt_ms:.2f} ms", style="red" if rtt_ms is None else "green")
     return Group(*lines, summary)
-
-
-def counts(rows: list[Member]) -> dict[str, int]:
-    found = dict.fromkeys(COLOURS, 0)
-    for row in rows:
-        found[row["state"]] += 1
-    return found
 
 
 def _totals(found: Mapping[str, object]) -> Text:

@@ -8,7 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from agent.cli.cluster_text import columns
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 from agent.consensus import health_text
 from agent.consensus.hierarchy.status import GlobalStatus
 from agent.consensus.status import MemberStatus, ModeStatus, SelectorStatus
@@ -26,6 +26,13 @@ def size(size_bytes: int) -> str:
             return f"{found:.0f} {unit}"
         found /= 1024
     return f"{found:.1f} GiB"
+
+
+def _fields(lines: list[tuple[str, str]]) -> Table:
+    table = Table(box=None, show_header=False, pad_edge=False)
+    for name, value in lines:
+        table.add_row(Text(name, style="bold"), Text(plain(value)))
+    return table
 
 
 def status(found: ConsensusStatus) -> RenderableType:
@@ -50,10 +57,7 @@ def status(found: ConsensusStatus) -> RenderableType:
         lines.append(("groups", f"{found['groups_seen']} groups share this name: keep only one (docs/operations/consensus.md)"))
     if found["last_change"]:
         lines.append(("last change", found["last_change"]))
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for name, value in lines:
-        table.add_row(Text(name, style="bold"), Text(plain(value)))
-    parts: list[RenderableType] = [table, Text(""), members(found["members"])]
+    parts: list[RenderableType] = [_fields(lines), Text(""), members(found["members"])]
     if found["global"] is not None:
         parts += [Text(""), regions(found["global"])]
     return Group(*parts)
@@ -72,9 +76,6 @@ def regions(found: GlobalStatus) -> RenderableType:
     ]
     if found["reason"]:
         lines.append(("waiting for" if found["state"] != "off" else "off", found["reason"]))
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for name, value in lines:
-        table.add_row(Text(name, style="bold"), Text(plain(value)))
     rows = columns("region", "role", "seen", "connected", "match")
     for row in sorted(found["regions"], key=lambda row: (row["role"] == "absent", row["region"])):
         rows.add_row(
@@ -83,7 +84,7 @@ def regions(found: GlobalStatus) -> RenderableType:
             *(Text("yes" if holds else "no", style="" if holds else "red") for holds in (row["seen"], row["connected"])),
             Text("" if row["match"] is None else str(row["match"])),
         )
-    return Group(table, Text(""), rows)
+    return Group(_fields(lines), Text(""), rows)
 
 
 def regrouping(order: str, found: GlobalStatus) -> str:
@@ -127,11 +128,7 @@ def mode(found: ModeStatus) -> RenderableType:
     if found["suspicions"]:
         lines.append(("suspicions", ", ".join(f"{kind} {count}" for kind, count in sorted(found["suspicions"].items()))))
     lines += _rules(found["rules"])
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for name, value in lines:
-        if value:
-            table.add_row(Text(name, style="bold"), Text(plain(value)))
-    return table
+    return _fields([(name, value) for name, value in lines if value])
 
 
 def _rules(rules: SelectorStatus | None) -> list[tuple[str, str]]:
@@ -139,16 +136,11 @@ def _rules(rules: SelectorStatus | None) -> list[tuple[str, str]]:
         return []
     stats, advice = rules["metrics"], rules["advice"]
     advised = f"{advice['mode']}, election {advice['election_ms']} ms: {advice['gain']:.0%} lower command latency" if advice else ""
+    commands = f"{stats['commands_s']:.1f} commands/s, {stats['conflicts']:.1%} in conflict"
     return [
         ("model recommends", advised),
         ("rules recommend", f"{rules['recommendation']}: {rules['reason']}" if rules["recommendation"] else "nothing yet"),
-        (
-            "metrics",
-            (
-                f"{stats['commands_s']:.1f} commands/s, {stats['conflicts']:.1%} in conflict, round trip "
-                f"{stats['rtt_s'] * 1000:.1f} ms, {stats['loss']:.2%} lost, {stats['wrong']} invalid messages"
-            ),
-        ),
+        ("metrics", f"{commands}, round trip {stats['rtt_s'] * 1000:.1f} ms, {stats['loss']:.2%} lost, {stats['wrong']} invalid messages"),
     ]
 
 
@@ -156,11 +148,8 @@ def ordered_mode(found: ModeChangeAccepted) -> str:
     """Describe the result of a mode change request."""
     approvals = found["approvals"]
     if approvals is not None:
-        return (
-            f"{approvals['mode']} is requested by {plural(approvals['voters'], 'voter')}, {approvals['needed']} required: "
-            "repeat the command on the "
-            "other voters"
-        )
+        requested = f"{approvals['mode']} is requested by {plural(approvals['voters'], 'voter')}"
+        return f"{requested}, {approvals['needed']} required: repeat the command on the other voters"
     return f"{found['mode']}: started; run `pilotfish consensus mode` to see progress"
 
 

@@ -82,7 +82,7 @@ class Coordinator:
 
     def __init__(self, urls: list[str], token: str = "", context: ssl.SSLContext | None = None) -> None:
         self._urls = [url if "://" in url else f"http://{url}" for url in urls]
-        self._token = token
+        self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
         self._context = context
 
     def get[T](self, path: str, kind: TypeForm[T]) -> Response[T]:
@@ -130,11 +130,8 @@ class Coordinator:
                 raise last_error or CoordinatorError("no coordinator address: pass --coordinator URL")
             time.sleep(PAUSE_S)
 
-    def _headers(self) -> dict[str, str]:
-        return {"Authorization": f"Bearer {self._token}"} if self._token else {}
-
     def _once(self, url: str, method: str, path: str, data: str | None, headers: Mapping[str, str]) -> object:
-        headers = {"Content-Type": "application/json", **headers, **self._headers()}
+        headers = {"Content-Type": "application/json", **headers, **self._credentials}
         try:
             with http_client.request(url, method, path, data, headers, timeout_s=TIMEOUT_S, tls=self._context) as response:
                 return _read(url + path, response.status, response.read())
@@ -174,7 +171,7 @@ class Coordinator:
 
     def _stream(self, path: str, latest: str, url: str) -> tuple[str, ExitStack, HTTPResponse]:
         """Open a replica's stream after event `latest`. The returned stack closes the connection."""
-        headers = {**({"Last-Event-ID": latest} if latest else {}), **self._headers()}
+        headers = {**({"Last-Event-ID": latest} if latest else {}), **self._credentials}
         try:
             with ExitStack() as stack:
                 request = http_client.request(url, "GET", path, None, headers, timeout_s=TIMEOUT_S, tls=self._context, stream=True)

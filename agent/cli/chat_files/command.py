@@ -12,7 +12,7 @@ from msgspec.json import encode
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
 from agent.cli.chat_files.merge import ChatMerger, MergeError
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 from agent.roleplay.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.roleplay.chat.conversations.payloads import PAYLOAD_BYTES_MAX
 from pilotfish import Conflict, InvalidRequest, Sidecar, SidecarError

@@ -18,6 +18,7 @@ from agent.app.memory_defaults import process_limit
 from agent.app.port_claims import PortClaims
 from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
+from agent.cli.messages import fail
 from agent.core.units import quantity
 from agent.fleet.kubernetes.declared_probes import ProbeConfig, probe_config
 from agent.framework.build import has_native_module
@@ -55,8 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     if args.config is None:
-        print("pilotfish agent: --config FILE is required", file=sys.stderr)
-        return 2
+        return fail("agent", "--config FILE is required", 2)
     with deferred_roots():
         import aiohttp  # noqa: F401
     try:
@@ -66,8 +66,7 @@ def run(args: argparse.Namespace) -> int:
         return 2
     alone_s = quantity(args.until_alone, "duration") if args.until_alone else 0.0
     if alone_s is None:
-        print(f"pilotfish agent: --until-alone: found {args.until_alone!r}, expected a duration such as 3s", file=sys.stderr)
-        return 2
+        return fail("agent", f"--until-alone: found {args.until_alone!r}, expected a duration such as 3s", 2)
     return serve(Path(args.config), settings, alone_s, args.probes, replaces=args.replace)
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from agent.cli import cluster_text as text
 from agent.cli import series_options
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 from agent.fleet.coordinator.anomaly.detector import WARM_UP, Anomaly, alarms
 from agent.fleet.coordinator.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
 from agent.fleet.coordinator.timeseries.reader import Options, Points, read_edges, read_series

@@ -5,7 +5,6 @@ import heapq
 import json
 import sys
 from collections.abc import Iterator
-from datetime import datetime
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +15,8 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
+from agent.cli.subcommands import Subcommands
 from agent.fleet.coordinator.audit_chain import GENESIS, Fault, Head, Page, Record, missing, verify
 
 PAGE: Final = 1000
@@ -24,31 +24,28 @@ SHOWN_MAX: Final = 60
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="show|export|verify|user")
-    show = commands.add_parser("show", parents=[common], help="show the latest records")
+    commands = Subcommands(parser, "show|export|verify|user")
+    coordinator_client.add_arguments(commands.common)
+    show = commands.add("show", _show, "show the latest records")
     show.add_argument("--limit", type=int, default=20, help="maximum number of records")
     show.add_argument("--after", type=int, help="show records after this sequence number instead of the latest")
-    export = commands.add_parser("export", parents=[common], help="print all stored records as JSON lines (the archive format)")
+    export = commands.add("export", _export, "print all stored records as JSON lines (the archive format)")
     export.add_argument("--after", type=int, default=0, help="export only records after this sequence number (default: 0)")
-    check = commands.add_parser(
-        "verify", parents=[common], help="check the hash chain; exit 1 if records were changed, removed or reordered"
-    )
+    check = commands.add("verify", _verify, "check the hash chain; exit 1 if records were changed, removed or reordered")
     check.add_argument("files", nargs="*", type=Path, help="archives or exports to verify (default: the coordinator's records)")
     check.add_argument("--live", action="store_true", help="after the files, also verify the coordinator's records")
     check.add_argument("--head", default="", help="hash printed by an earlier `verify`; fail if that record no longer exists")
-    user = commands.add_parser("user", help="print the records of who read, changed or acted as a user, as JSON lines")
+    user = commands.subparsers.add_parser("user", help="print the records of who read, changed or acted as a user, as JSON lines")
+    user.set_defaults(handler=_user)
     user.add_argument("user", help="the user's ID")
     user.add_argument("directories", nargs="+", type=Path, metavar="DIR", help="an agent's `access.audit.directory`; it may be in use")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](args)
+        return int(args.handler(args))
     except (CoordinatorError, OSError, ValueError) as error:
-        print(f"pilotfish audit {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 2 if args.command == "verify" else 1
+        return fail(f"audit {args.command}", plain(str(error)), 2 if args.command == "verify" else 1)
 
 
 def _show(args: argparse.Namespace) -> int:
@@ -58,9 +55,8 @@ def _show(args: argparse.Namespace) -> int:
     def render() -> RenderableType:
         table = text.columns("number", "time", "actor", "action", "subject", "before", "after", "reason", right=("number",))
         for row in page.records:
-            at = datetime.fromtimestamp(row.at).isoformat(" ", "seconds")
             cells = [row.actor, row.action, row.subject, _short(row.before), _short(row.after), row.reason]
-            table.add_row(str(row.number), at, *(Text(plain(cell)) for cell in cells))
+            table.add_row(str(row.number), text.clock(row.at), *(Text(plain(cell)) for cell in cells))
         return table
 
     text.print_result(args.json, sent["records"], render)
@@ -163,6 +159,3 @@ def _merge_files(files: list[Path]) -> list[Record]:
         known = {record.hash for record in found}
         found += [record for record in records if record.hash not in known]
     return found
-
-
-_COMMANDS: Final = {"show": _show, "export": _export, "verify": _verify, "user": _user}

@@ -11,12 +11,13 @@ from contextlib import AbstractContextManager, ExitStack, nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from agent.backup import encryption, erasures
 from agent.backup.archive import POSTGRES_DOCUMENTS, BackupError, Encoder, Kind, read_frames
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.messages import fail
 from agent.features.backup.responses import ErasureList
 from agent.runtime import atomic_file, scratch
 
@@ -47,6 +48,7 @@ def _database_url(text: str) -> str:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", required=True)
+    postgres: dict[str, Any] = {"action": "append", "type": _database_url, "metavar": "URL"}
     save = actions.add_parser("save", help="download a backup from a running agent or coordinator", conflict_handler="resolve")
     save.add_argument("file", type=Path, help="the file to write, or a directory for a file named after the time")
     coordinator_client.add_arguments(save)
@@ -62,25 +64,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_admin(listing)
     source = listing.add_mutually_exclusive_group()
     source.add_argument("--documents", type=Path, metavar="DIR", help="read this `documents.data` directory instead; it may be in use")
-    source.add_argument(
-        "--postgres",
-        action="append",
-        type=_database_url,
-        metavar="URL",
-        help="read this server of `documents.postgres` instead; repeatable",
-    )
+    source.add_argument("--postgres", **postgres, help="read this server of `documents.postgres` instead; repeatable")
     repeat = actions.add_parser(
         "repeat-erasures", help="apply the list of erasures to a restored PostgreSQL store, before its owners start"
     )
     repeat.add_argument("file", type=Path, help="the list of erasures")
-    repeat.add_argument(
-        "--postgres",
-        action="append",
-        type=_database_url,
-        required=True,
-        metavar="URL",
-        help="each server of `documents.postgres`, in order",
-    )
+    repeat.add_argument("--postgres", **postgres, required=True, help="each server of `documents.postgres`, in order")
     verify = actions.add_parser("verify", help="check a backup and list its contents; exit 1 if it is damaged or incomplete")
     verify.add_argument("file", type=Path, help="backup file")
     restore = actions.add_parser("restore", help="install a backup for a stopped agent")
@@ -106,8 +95,7 @@ def run(args: argparse.Namespace) -> int:
         with scratch.unwinding_on_signals():
             return actions[args.action](args)
     except (BackupError, AdminError, coordinator_client.CoordinatorError, OSError) as error:
-        print(f"pilotfish backup {args.action}: {error}", file=sys.stderr)
-        return 1
+        return fail(f"backup {args.action}", error)
 
 
 class Progress:
@@ -134,14 +122,11 @@ def _save(args: argparse.Namespace) -> int:
 
     path: Path = args.file
     if args.keep is not None and (args.keep < 1 or not path.is_dir()):
-        print("pilotfish backup save: --keep needs an existing directory and a count of at least 1", file=sys.stderr)
-        return 2
+        return fail("backup save", "--keep needs an existing directory and a count of at least 1", 2)
     if not args.coordinator and (args.token_file or args.certificate or args.authorities or args.server_id):
-        print("pilotfish backup save: token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", file=sys.stderr)
-        return 2
+        return fail("backup save", "token and TLS options need --coordinator; --admin uses $PILOTFISH_ACCESS_TOKEN", 2)
     if args.documents and args.coordinator:
-        print("pilotfish backup save: --documents excludes --coordinator", file=sys.stderr)
-        return 2
+        return fail("backup save", "--documents excludes --coordinator", 2)
     if path.is_dir():
         path /= rotation.dated_name(time.time())
     elif not path.parent.is_dir() or (path.exists() and not path.is_file()):

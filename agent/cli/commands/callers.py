@@ -1,7 +1,6 @@
 """`pilotfish callers`: list who calls whom, and whether strict mTLS or a list of callers would refuse any of them."""
 
 import argparse
-import sys
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -12,6 +11,7 @@ from agent.cli.callers.edges import Inbound, Outbound, Traffic, inbound_traffic,
 from agent.cli.callers.pods import observe
 from agent.cli.callers.verdicts import NamespaceReport, Verdict, report
 from agent.cli.kubectl import Kubectl, KubectlError, add_kubectl
+from agent.cli.messages import fail
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
 
 PODS_SHOWN: Final = 10
@@ -46,12 +46,10 @@ def run(args: argparse.Namespace) -> int:
         kubectl.connect()
         pods = [pod for pod in observe(kubectl, args.namespace, args.interval) if args.workload in (None, pod.workload)]
     except KubectlError as error:
-        print(f"pilotfish callers: {error}", file=sys.stderr)
-        return 1
+        return fail("callers", error)
     namespaces = sorted({*args.namespace, *(pod.namespace for pod in pods)})
     if not namespaces:
-        print(f"pilotfish callers: found no pod {f'of {args.workload}' if args.workload else 'with an agent'}", file=sys.stderr)
-        return 1
+        return fail("callers", f"found no pod {f'of {args.workload}' if args.workload else 'with an agent'}")
     reports = []
     for namespace in namespaces:
         members = [pod for pod in pods if pod.namespace == namespace]

@@ -11,7 +11,7 @@ from hashlib import blake2b
 from typing import Final, TypedDict
 from urllib.parse import quote, unquote
 
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 from agent.cli.responses import Response, decode
 from agent.roleplay.cells.responses import AcceptedEmpty, CellsStatus, CellStatus, CellUsers, UserCell, UserMove, UserNames
 from pilotfish import AsyncSidecar, NotConfigured, SidecarError
@@ -80,8 +80,7 @@ def run(args: argparse.Namespace) -> int:
         return asyncio.run(_run(args))
     except (SidecarError, OSError, ValueError) as error:
         problem = "the agent's configuration has no `cells` section" if isinstance(error, NotConfigured) else str(error)
-        print(f"pilotfish cells {args.command}: {plain(problem)}", file=sys.stderr)
-        return 1
+        return fail(f"cells {args.command}", plain(problem))
 
 
 async def _run(args: argparse.Namespace) -> int:

@@ -8,6 +8,7 @@ import sys
 import time
 from typing import Final
 
+from agent.cli.messages import fail
 from agent.fleet.injector.renewal import API_SERVICES, WEBHOOKS, renew
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError, own_cluster
 
@@ -32,8 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     url = args.api_server or own_cluster(os.environ)
     if not url:
-        print("pilotfish certificate: not in a cluster ($KUBERNETES_SERVICE_HOST is not set); --api-server is required", file=sys.stderr)
-        return 2
+        return fail("certificate", "not in a cluster ($KUBERNETES_SERVICE_HOST is not set); --api-server is required", 2)
     return asyncio.run(_renew(args, url))
 
 

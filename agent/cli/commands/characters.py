@@ -2,10 +2,9 @@
 
 import argparse
 import json
-import sys
 from pathlib import Path
 
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 from pilotfish import Sidecar, SidecarError
 from pilotfish.sync_documents import Persona
 
@@ -35,8 +34,7 @@ def run(args: argparse.Namespace) -> int:
         with Sidecar(args.api, timeout_s=30.0) as sidecar:
             return _use(sidecar.persona(args.name), args)
     except (SidecarError, OSError, ValueError) as error:
-        print(f"pilotfish characters {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"characters {args.command}", plain(str(error)))
 
 
 def _use(persona: Persona, args: argparse.Namespace) -> int:

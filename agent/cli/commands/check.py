@@ -8,6 +8,7 @@ from pathlib import Path
 from agent.app.config_env import redact_substitutions
 from agent.app.settings import ConfigError, read
 from agent.cli.kubectl import Kubectl, KubectlError, add_kubectl
+from agent.cli.messages import fail
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -25,8 +26,7 @@ def run(args: argparse.Namespace) -> int:
     if args.kubernetes:
         return _check_cluster(args)
     if args.kubeconfig or args.context or args.namespace or args.json:
-        print("pilotfish check: --kubeconfig, --context, --namespace and --json need --kubernetes", file=sys.stderr)
-        return 2
+        return fail("check", "--kubeconfig, --context, --namespace and --json need --kubernetes", 2)
     return _check_file(args.file or args.config)
 
 
@@ -37,8 +37,7 @@ def _check_cluster(args: argparse.Namespace) -> int:
     try:
         findings = check_cluster(Kubectl(args.kubeconfig, args.context), args.namespace)
     except KubectlError as error:
-        print(f"pilotfish check: {error}", file=sys.stderr)
-        return 2
+        return fail("check", error, 2)
     print_findings(findings, args.json)
     return 1 if any(one.grave for one in findings) else 0
 

@@ -5,35 +5,30 @@ import base64
 import json
 import os
 import sys
-from collections.abc import Callable
 from functools import partial
 from itertools import compress
 from pathlib import Path
-from typing import Final
 
 from agent.cli import cluster_text as text
 from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.argument_types import whole_number
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn
+from agent.cli.messages import fail, plain, warn
+from agent.cli.subcommands import Subcommands
 from agent.cluster.status import KeysChanged, Member, Wan
 from agent.core.statuses import EventGap
 from agent.features.cluster import bodies
 
-STATES: Final = ("alive", "suspect", "dead", "left")
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    add_admin(common)
-    common.add_argument("--json", action="store_true", help="print JSON; events are printed as JSON lines")
-    commands = parser.add_subparsers(dest="command", required=True, metavar="members|health|keys|leave|remove|ping|events")
-    members = commands.add_parser("members", parents=[common], help="list cluster members")
-    members.add_argument("--state", choices=STATES, help="list only members in this state")
+    commands = Subcommands(parser, "members|health|keys|leave|remove|ping|events")
+    add_admin(commands.common)
+    commands.common.add_argument("--json", action="store_true", help="print JSON; events are printed as JSON lines")
+    members = commands.add("members", _members, "list cluster members")
+    members.add_argument("--state", choices=tuple(text.COLOURS), help="list only members in this state")
     members.add_argument("--zone", help="list only members in this zone")
     members.add_argument("--wan", action="store_true", help="list the gateways of all regions, as seen from this region")
-    commands.add_parser("health", parents=[common], help="check cluster health; exit 1 if this agent or another member is unhealthy")
-    keys = commands.add_parser("keys", parents=[common], help="list or rotate gossip encryption keys")
+    commands.add("health", _health, "check cluster health; exit 1 if this agent or another member is unhealthy")
+    keys = commands.add("keys", _keys, "list or rotate gossip encryption keys")
     keys.add_argument(
         "op",
         nargs="?",
@@ -44,23 +39,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     keys.add_argument(
         "--force", action="store_true", help="use or remove the key although members are down, which cuts them off, or it is inline"
     )
-    commands.add_parser("leave", parents=[common], help="leave the cluster; the agent keeps serving traffic")
-    remove = commands.add_parser("remove", parents=[common], help="mark a permanently failed member as having left")
+    commands.add("leave", _leave, "leave the cluster; the agent keeps serving traffic")
+    remove = commands.add("remove", _remove, "mark a permanently failed member as having left")
     remove.add_argument("member", help="member's agent ID")
-    ping = commands.add_parser("ping", parents=[common], help="probe a member")
+    ping = commands.add("ping", _ping, "probe a member")
     ping.add_argument("member", help="member's agent ID")
     ping.add_argument("--count", type=whole_number, default=1, help="number of probes")
-    events = commands.add_parser("events", parents=[common], help="stream membership events until Ctrl-C")
+    events = commands.add("events", _events, "stream membership events until Ctrl-C")
     events.add_argument("--recent", type=whole_number, default=0, help="number of past events to print first (default: 0)")
     events.add_argument("--count", type=whole_number, default=0, help="exit after this many events (default: no limit)")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](Admin(args.admin), args)
+        return int(args.handler(Admin(args.admin), args))
     except (AdminError, OSError, ValueError) as error:
-        print(f"pilotfish cluster {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"cluster {args.command}", plain(str(error)))
 
 
 def _members(admin: Admin, args: argparse.Namespace) -> int:
@@ -143,16 +137,4 @@ def _events(admin: Admin, args: argparse.Namespace) -> int:
         print(json.dumps(sent) if args.json else line, flush=True)
         if seen == args.count:
             return 0
-    print("pilotfish cluster events: the agent ended the stream", file=sys.stderr)
-    return 1
-
-
-_COMMANDS: Final[dict[str, Callable[[Admin, argparse.Namespace], int]]] = {
-    "members": _members,
-    "health": _health,
-    "keys": _keys,
-    "leave": _leave,
-    "remove": _remove,
-    "ping": _ping,
-    "events": _events,
-}
+    return fail("cluster events", "the agent ended the stream")

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from agent.app.registry import FEATURES
-from agent.cli.everyday_settings import EVERYDAY
 from agent.framework.config import Settings
 
 _PATTERNS = {
@@ -19,6 +18,42 @@ _PATTERNS = {
     "size": r"^[0-9]+(\.[0-9]+)?\s*([kKmMgGtT]i?)?[bB]?$",
     "share": r"^[0-9]+(\.[0-9]+)?\s*%?$",
 }
+EVERYDAY = {
+    "agent.region": "Say where the agent runs",
+    "agent.zone": "Prefer endpoints in the same zone",
+    "listen.egress": "Choose where the application sends its requests",
+    "listen.admin": "Choose where `/metrics`, `/status` and the health checks are served",
+    "services.NAME.hosts": "Select the requests that go to a service",
+    "services.NAME.endpoints": "List the service's instances",
+    "services.NAME.cache.enabled": "Cache its responses",
+    "services.NAME.timeouts": "Limit how long a request may take",
+    "services.NAME.retries.attempts": "Set how often a failed request is retried",
+    "services.NAME.balance.policy": "Choose how requests are spread",
+    "services.NAME.rate_limits": "Limit requests or model tokens",
+    "services.NAME.routes": "Route by path or header, or split traffic",
+    "services.NAME.model_api": "Balance and meter a model server",
+    "egress.unmatched": "Pass or refuse requests for other hosts",
+    "cache.size": "Bound the memory of the HTTP cache",
+    "log.level": "Log more or less",
+    "log.format": "Log text instead of JSON",
+    "cluster.name": "Join other agents",
+    "cluster.seeds": "List the agents to contact when joining",
+    "cluster.keyring_file": "Encrypt their gossip",
+    "api.listen": "Choose where the SDKs connect",
+    "access.tokens": "Require credentials",
+    "documents.data": "Store documents, personas and rooms in a folder",
+    "documents.postgres": "Store them in PostgreSQL instead",
+    "documents.role": "Use a region's documents without storing any",
+    "documents.collections.NAME.consistency": "Choose a collection's consistency level",
+    "completions.upstream": "Choose the model server behind the completions endpoint",
+    "completions.personas": "Define the characters that chat clients can talk to",
+    "rooms.browser.origins": "Let your site's pages connect",
+    "rooms.browser.secrets": "Sign their user tokens",
+    "consensus.data": "Keep keys and locks on disk",
+    "consensus.bootstrap": "Name the first members of the consensus group",
+    "tiers.l2.nodes": "Share the cache through Redis",
+}
+"""The settings with which the configuration reference opens. `NAME` stands for a name of the user's choice."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,10 +78,7 @@ def run(args: argparse.Namespace) -> int:
 def schema_text() -> str:
     """Generate config/pilotfish.schema.json."""
 
-    def hook(kind: type) -> dict[str, Any]:
-        raise NotImplementedError(kind)
-
-    schema = msgspec.json.schema(Settings, schema_hook=hook)
+    schema = msgspec.json.schema(Settings)
     for struct in structs():
         definition = schema["$defs"][struct.__name__]
         if "description" in definition:  # msgspec before 0.22 leaves a docstring's indentation in it

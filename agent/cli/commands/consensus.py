@@ -1,14 +1,13 @@
 """`pilotfish consensus`: manage a consensus group through an agent's admin API, or recover from a lost quorum."""
 
 import argparse
-import sys
-from collections.abc import Callable
 from typing import Final
 
 from agent.cli import cluster_text as text
 from agent.cli import consensus_text
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
+from agent.cli.subcommands import Subcommands
 from agent.consensus.hierarchy.status import GlobalStatus
 from agent.consensus.status import MemberStatus, ModeStatus
 from agent.features.consensus import bodies
@@ -17,14 +16,12 @@ MODES: Final = ("ordered", "fast", "byzantine", "auto")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    add_admin(common)
-    common.add_argument("--json", action="store_true", help="print JSON")
-    names = "status|members|mode|add|remove|transfer|regions|snapshot|recover"
-    commands = parser.add_subparsers(dest="command", required=True, metavar=names)
-    commands.add_parser("status", parents=[common], help="show consensus status; exit 1 if the group cannot commit")
-    commands.add_parser("members", parents=[common], help="list members and eligible agents")
-    mode = commands.add_parser("mode", parents=[common], help="show or switch the consensus protocol")
+    commands = Subcommands(parser, "status|members|mode|add|remove|transfer|regions|snapshot|recover")
+    add_admin(commands.common)
+    commands.common.add_argument("--json", action="store_true", help="print JSON")
+    commands.add("status", _status, "show consensus status; exit 1 if the group cannot commit")
+    commands.add("members", _members, "list members and eligible agents")
+    mode = commands.add("mode", _mode, "show or switch the consensus protocol")
     mode.add_argument(
         "mode",
         nargs="?",
@@ -33,14 +30,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     mode.add_argument("--pin", action="store_true", help="keep this mode, overriding the configuration and rules")
     mode.add_argument("--unpin", action="store_true", help="same as `auto`")
-    for name, summary in (("add", "add an agent as a voter"), ("remove", "remove a member from the group")):
-        order = commands.add_parser(name, parents=[common], help=summary)
-        order.add_argument("agent", help="agent ID")
-    transfer = commands.add_parser("transfer", parents=[common], help="transfer leadership")
+    commands.add("add", _order, "add an agent as a voter").add_argument("agent", help="agent ID")
+    commands.add("remove", _order, "remove a member from the group").add_argument("agent", help="agent ID")
+    transfer = commands.add("transfer", _order, "transfer leadership")
     transfer.add_argument("agent", nargs="?", default="", help="voter to transfer to (default: the best candidate)")
-    regions = commands.add_parser(
-        "regions", parents=[common], help="manage the global group (consensus.hierarchy); exit 1 if it has no leader"
-    )
+    regions = commands.add("regions", _regions, "manage the global group (consensus.hierarchy); exit 1 if it has no leader")
     regions.add_argument(
         "order",
         nargs="?",
@@ -50,8 +44,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     regions.add_argument("region", nargs="?", default="", help="region name (default for transfer: the best candidate)")
     regions.add_argument("--yes", action="store_true", help="apply recover or join (default: dry run)")
-    commands.add_parser("snapshot", parents=[common], help="take a snapshot on this agent")
-    recover = commands.add_parser("recover", help="bootstrap a new group from a stopped agent's data after quorum loss")
+    commands.add("snapshot", _snapshot, "take a snapshot on this agent")
+    recover = commands.subparsers.add_parser("recover", help="bootstrap a new group from a stopped agent's data after quorum loss")
     recover.add_argument("folder", help="group's data directory: consensus.data plus the group name, such as /var/lib/pilotfish/main")
     recover.add_argument("--name", required=True, help="the agent's id")
     recover.add_argument("--yes", action="store_true", help="apply the recovery (default: dry run)")
@@ -63,10 +57,9 @@ def run(args: argparse.Namespace) -> int:
             from agent.cli.commands.consensus_recover import recover
 
             return recover(args.folder, args.name, sure=args.yes)
-        return _COMMANDS[args.command](Admin(args.admin), args)
+        return int(args.handler(Admin(args.admin), args))
     except (AdminError, OSError, ValueError) as error:
-        print(f"pilotfish consensus {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"consensus {args.command}", plain(str(error)))
 
 
 def _status(admin: Admin, args: argparse.Namespace) -> int:
@@ -120,15 +113,3 @@ def _snapshot(admin: Admin, args: argparse.Namespace) -> int:
     found, sent = admin.post("/consensus/snapshot", bodies.SnapshotTaken)
     text.print_result(args.json, sent, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
     return 0
-
-
-_COMMANDS: Final[dict[str, Callable[[Admin, argparse.Namespace], int]]] = {
-    "status": _status,
-    "members": _members,
-    "mode": _mode,
-    "add": _order,
-    "remove": _order,
-    "transfer": _order,
-    "regions": _regions,
-    "snapshot": _snapshot,
-}

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from agent.app.settings import ConfigError, add_config, load_and_warn
 from agent.cli.commands import agent as agent_command
+from agent.cli.messages import fail
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -22,8 +23,7 @@ def run(args: argparse.Namespace) -> int:
         print(f"token:  {token}\nsha256: {hashlib.sha256(token.encode()).hexdigest()}")
         return 0
     if args.config is None:
-        print("pilotfish coordinator: --config FILE is required", file=sys.stderr)
-        return 2
+        return fail("coordinator", "--config FILE is required", 2)
     try:
         settings = load_and_warn(Path(args.config), os.environ)
     except ConfigError as error:

@@ -2,7 +2,6 @@
 
 import argparse
 import os
-import sys
 from dataclasses import asdict
 from pathlib import Path
 
@@ -11,7 +10,7 @@ from agent.cli.doctor.bundle import pack, tail
 from agent.cli.doctor.causes import findings
 from agent.cli.doctor.collect import collect
 from agent.cli.doctor.finding import print_findings
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -49,8 +48,7 @@ def run(args: argparse.Namespace) -> int:
                 files[f"log-{str(path).strip('/').replace('/', '-')}.txt"] = tail(path)
             pack(args.bundle, files, args.anonymous)
         except OSError as error:
-            print(f"pilotfish doctor: {error}", file=sys.stderr)
-            return 2
+            return fail("doctor", error, 2)
         if not args.json:
             print(f"\n{args.bundle}: {len(files)} files. Recognized secrets are redacted; review the bundle before sharing it.")
     return 1 if any(one.grave for one in causes) else 0

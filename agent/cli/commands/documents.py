@@ -11,9 +11,8 @@ from urllib.parse import quote
 
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.chat_files import command as import_chats
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain, warn, with_nearest
 from agent.cli.responses import Response, decode
-from agent.cli.unmatched import warn, with_nearest
 from agent.documents.api.responses import SubjectExport
 from agent.documents.config import LEVELS
 from agent.documents.stats import EmbeddingStatus, ReplicaStatus
@@ -92,11 +91,8 @@ def run(args: argparse.Namespace) -> int:
             return import_chats.run(args)
         with Sidecar(args.api, timeout_s=5.0) as sidecar:
             return (_use if "collection" in args else _administer)(sidecar.documents, args)
-    except KeyboardInterrupt:
-        return 130
     except (SidecarError, OSError, ValueError, RecursionError) as error:
-        print(f"pilotfish documents {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"documents {args.command}", plain(str(error)))
 
 
 def _print(result: DataclassInstance) -> None:

@@ -3,7 +3,6 @@
 import argparse
 import json
 import sys
-from datetime import datetime
 from typing import Final
 from urllib.parse import quote
 
@@ -13,7 +12,8 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
+from agent.cli.subcommands import Subcommands
 from agent.core.text import plural
 from agent.fleet.coordinator.api.responses import Agent, Ordered, Resigned, Status
 from agent.fleet.coordinator.console.overview import FleetHealth, Overview, ScopeHealth
@@ -22,26 +22,24 @@ STATE_COLOURS: Final = {"healthy": "green", "degraded": "yellow", "failing": "re
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="status|agents|show|drain|events|resign")
-    commands.add_parser("status", parents=[common], help="show health, targets and coordinators; exit 1 if there is no leader")
-    commands.add_parser("agents", parents=[common], help="list agents that report to the coordinator")
-    show = commands.add_parser("show", parents=[common], help="show one agent's latest report")
-    drain = commands.add_parser("drain", parents=[common], help="finish in-flight requests and stop the given agents, one at a time")
+    commands = Subcommands(parser, "status|agents|show|drain|events|resign")
+    coordinator_client.add_arguments(commands.common)
+    commands.add("status", _status, "show health, targets and coordinators; exit 1 if there is no leader")
+    commands.add("agents", _agents, "list agents that report to the coordinator")
+    show = commands.add("show", _show, "show one agent's latest report")
+    drain = commands.add("drain", _drain, "finish in-flight requests and stop the given agents, one at a time")
     show.add_argument("agent", help="agent ID")
     drain.add_argument("agent", nargs="+", help="agent ID")
-    events = commands.add_parser("events", parents=[common], help="stream fleet events")
+    events = commands.add("events", _events, "stream fleet events")
     events.add_argument("--recent", type=int, default=20, help="number of past events to print first")
-    commands.add_parser("resign", parents=[common], help="transfer coordinator leadership, for example before stopping the leader")
+    commands.add("resign", _resign, "transfer coordinator leadership, for example before stopping the leader")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](coordinator_client.client(args), args)
+        return int(args.handler(coordinator_client.client(args), args))
     except CoordinatorError as error:
-        print(f"pilotfish fleet {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"fleet {args.command}", plain(str(error)))
 
 
 def _status(coordinator: Coordinator, args: argparse.Namespace) -> int:
@@ -100,7 +98,7 @@ def _replicas(found: Status) -> RenderableType:
             Text("leader" if row["id"] == found["leader"] else "follower"),
             Text("yes" if row["answers"] else "no", style="green" if row["answers"] else "red"),
             Text(plain(row["address"])),
-            datetime.fromtimestamp(row["started_at"]).isoformat(" ", "seconds"),
+            text.clock(row["started_at"]),
             Text(plain(row["build"])),
         )
     store = found["store"]
@@ -153,8 +151,7 @@ def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
 
 def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
     for event, sent in coordinator.events(f"/v1/events?recent={args.recent}"):
-        at = datetime.fromtimestamp(event["at"]).isoformat(" ", "seconds")
-        line = plain(f"{at} {event['kind']:7} {event['subject']}: {event['text']}")
+        line = plain(f"{text.clock(event['at'])} {event['kind']:7} {event['subject']}: {event['text']}")
         print(json.dumps(sent) if args.json else line, flush=True)
     return 0
 
@@ -164,6 +161,3 @@ def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
     message = f"{plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader"
     text.print_result(args.json, sent, lambda: message)
     return 0
-
-
-_COMMANDS = {"status": _status, "agents": _agents, "show": _show, "drain": _drain, "events": _events, "resign": _resign}

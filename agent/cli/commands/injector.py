@@ -20,6 +20,7 @@ from agent.app.memory_defaults import process_limit
 from agent.app.registry import SIDECAR_PORTS
 from agent.app.settings import ConfigError, add_config, decode, load, load_and_warn, parse
 from agent.app.yaml_walk import Problem
+from agent.cli.messages import fail
 from agent.core.pod_environment import EPHEMERAL_VARIABLE, SECRET_VARIABLE
 from agent.fleet.injector.annotations import BadPod
 from agent.fleet.injector.config import InjectorConfig
@@ -49,8 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     if args.config is None and args.patch is None:
-        print("pilotfish injector: --config FILE or --patch FILE is required", file=sys.stderr)
-        return 2
+        return fail("injector", "--config FILE or --patch FILE is required", 2)
     log = Logger()
     config = InjectorConfig()
     agent_config = alone_config = PASS_ALL

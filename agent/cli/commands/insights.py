@@ -1,9 +1,7 @@
 """`pilotfish insights`: incidents, predicted failures, recoveries, advice, the service map and learned models."""
 
 import argparse
-import sys
 from collections.abc import Callable, Iterable
-from datetime import datetime
 from textwrap import indent
 from typing import Final
 
@@ -13,7 +11,7 @@ from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 from agent.cli.responses import Response
 from agent.fleet.coordinator.anomaly.incidents import Edge, Incident
 from agent.fleet.coordinator.anomaly.observations import Advice
@@ -38,16 +36,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     if args.admin and args.topic in COORDINATOR_ONLY:
-        print(f"pilotfish insights: {args.topic} cannot be combined with --admin, since only a coordinator has them", file=sys.stderr)
-        return 2
+        return fail("insights", f"{args.topic} cannot be combined with --admin, since only a coordinator has them", 2)
     if not args.admin and args.topic in ("signals", "problems"):
-        print(f"pilotfish insights: {args.topic} needs --admin", file=sys.stderr)
-        return 2
+        return fail("insights", f"{args.topic} needs --admin", 2)
     try:
         topics, sent = _of_agent(Admin(args.admin)) if args.admin else _of_fleet(coordinator_client.client(args))
     except (AdminError, CoordinatorError) as error:
-        print(f"pilotfish insights: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail("insights", plain(str(error)))
     chosen = [topic for topic in TOPICS if topic in topics and args.topic in (None, topic)]
     if args.json:
         text.print_result(as_json=True, value={topic: sent[topic] for topic in chosen}, render=str)
@@ -97,17 +92,13 @@ def _table(titles: tuple[str, ...], rows: Iterable[Iterable[object]]) -> Rendera
     return table
 
 
-def _clock(at: float) -> str:
-    return datetime.fromtimestamp(at).isoformat(" ", "seconds")
-
-
 def _incidents(rows: list[Incident]) -> str:
     lines = []
     for row in rows:
-        lines.append(f"Incident {row.id}, {'resolved' if row.ended_at else 'open'}, began {_clock(row.started_at)}")
+        lines.append(f"Incident {row.id}, {'resolved' if row.ended_at else 'open'}, began {text.clock(row.started_at)}")
         lines += [f"  cause {rank}  {one.service}: {one.evidence}" for rank, one in enumerate(row.causes, 1)]
         lines += [f"  symptom  {one.service} {one.metric}: {one.value:.3g}, usually {one.typical:.3g}" for one in row.symptoms]
-        lines += [f"  change   {_clock(one.at)} {one.description}" for one in row.changes]
+        lines += [f"  change   {text.clock(one.at)} {one.description}" for one in row.changes]
     return "\n".join(map(plain, lines))
 
 
@@ -117,7 +108,7 @@ def _predictions(rows: list[AgentPrediction]) -> RenderableType:
 
 
 def _recoveries(rows: list[Recovery]) -> RenderableType:
-    cells = ((_clock(row.started_at), row.agent, row.phase, row.reason or row.evidence) for row in rows)
+    cells = ((text.clock(row.started_at), row.agent, row.phase, row.reason or row.evidence) for row in rows)
     return _table(("began", "agent", "phase", "reason"), cells)
 
 

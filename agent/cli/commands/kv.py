@@ -5,69 +5,61 @@ import os
 import sys
 
 from agent.cli.argument_types import duration, read_value
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn
+from agent.cli.messages import fail, plain, warn
+from agent.cli.subcommands import Subcommands
 from pilotfish import Sidecar, SidecarError
 from pilotfish.sync_kv import Kv
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    common.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
-    common.add_argument("--scope", choices=("local", "global"), default="local", help="this region's keys, or those of all regions")
-    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    get = commands.add_parser("get", parents=[common], help="write a key's value to standard output; exit 1 if it does not exist")
-    put = commands.add_parser("put", parents=[common], help="set a key")
-    delete = commands.add_parser("delete", parents=[common], help="delete a key; exit 1 if it did not exist")
+    commands = Subcommands(parser, "COMMAND")
+    commands.common.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
+    commands.common.add_argument(
+        "--scope", choices=("local", "global"), default="local", help="this region's keys, or those of all regions"
+    )
+    get = commands.add("get", _get, "write a key's value to standard output; exit 1 if it does not exist")
+    put = commands.add("put", _put, "set a key")
+    delete = commands.add("delete", _delete, "delete a key; exit 1 if it did not exist")
     for each in (get, put, delete):
         each.add_argument("key", help="the key")
     put.add_argument("value", help="literal text, @FILE, or - for standard input")
     put.add_argument("--ttl", type=duration, help="delete the key after this long, such as 30s")
     put.add_argument("--if-absent", action="store_true", help="fail if the key exists")
-    listing = commands.add_parser("list", parents=[common], help="print the keys that start with a prefix")
+    listing = commands.add("list", _list, "print the keys that start with a prefix")
     listing.add_argument("prefix", nargs="?", default="", help="by default, all keys")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
         with Sidecar(args.api, scope=args.scope) as sidecar:
-            return _COMMANDS[args.command](sidecar.kv, args)
+            args.handler(sidecar.kv, args)
     except (SidecarError, OSError, ValueError) as error:
-        return _fail(args, str(error))
+        return fail(f"kv {args.command}", plain(str(error)))
+    return 0
 
 
-def _fail(args: argparse.Namespace, reason: str) -> int:
-    print(f"pilotfish kv {args.command}: {plain(reason)}", file=sys.stderr)
-    return 1
-
-
-def _get(kv: Kv, args: argparse.Namespace) -> int:
+def _get(kv: Kv, args: argparse.Namespace) -> None:
     item = kv.get(os.fsencode(args.key))
     if item is None:
-        return _fail(args, f"no key {args.key}")
+        raise ValueError(f"no key {args.key}")
     sys.stdout.buffer.write(item.value + (b"\n" if sys.stdout.isatty() else b""))
     sys.stdout.buffer.flush()
-    return 0
 
 
-def _put(kv: Kv, args: argparse.Namespace) -> int:
+def _put(kv: Kv, args: argparse.Namespace) -> None:
     written = kv.put(os.fsencode(args.key), read_value(args.value), ttl_s=args.ttl, if_absent=args.if_absent)
     print(f"version {written.version}, revision {written.revision}")
-    return 0
 
 
-def _delete(kv: Kv, args: argparse.Namespace) -> int:
-    return 0 if kv.delete(os.fsencode(args.key)) else _fail(args, f"no key {args.key}")
+def _delete(kv: Kv, args: argparse.Namespace) -> None:
+    if not kv.delete(os.fsencode(args.key)):
+        raise ValueError(f"no key {args.key}")
 
 
-def _list(kv: Kv, args: argparse.Namespace) -> int:
+def _list(kv: Kv, args: argparse.Namespace) -> None:
     is_empty = True
     for item in kv.scan(os.fsencode(args.prefix), keys_only=True):
         print(plain(item.key.decode(errors="backslashreplace")))
         is_empty = False
     if is_empty and args.prefix:
         warn("kv list", f"no key starts with {args.prefix!r}")
-    return 0
-
-
-_COMMANDS = {"get": _get, "put": _put, "delete": _delete, "list": _list}

@@ -2,11 +2,11 @@
 
 import argparse
 import json
-import sys
 from pathlib import Path
 
 import yaml
 
+from agent.cli.messages import fail
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
 from agent.cli.monitoring.objectives import parse_objectives
 from agent.cli.monitoring.rules import rules, runbook
@@ -36,12 +36,10 @@ def run(args: argparse.Namespace) -> int:
     try:
         objective = parse_objectives(args.objective, args.latency)
     except ValueError as error:
-        print(f"pilotfish monitoring: {error}", file=sys.stderr)
-        return 2
+        return fail("monitoring", error, 2)
     if args.what == "dashboards":
         if args.out is None:
-            print("pilotfish monitoring dashboards: --out FOLDER is required", file=sys.stderr)
-            return 2
+            return fail("monitoring dashboards", "--out FOLDER is required", 2)
         files = {f"{dashboard.name}.json": json.dumps(model(dashboard), indent=1) + "\n" for dashboard in DASHBOARDS}
     elif args.what == "rules":
         files = {"pilotfish.yaml": yaml.safe_dump(rules(objective, args.runbooks), sort_keys=False, width=10_000)}
@@ -55,6 +53,5 @@ def run(args: argparse.Namespace) -> int:
         for name, text in files.items():
             (args.out / name).write_text(text, encoding="utf-8")
     except OSError as error:
-        print(f"pilotfish monitoring: {error}", file=sys.stderr)
-        return 1
+        return fail("monitoring", error)
     return 0

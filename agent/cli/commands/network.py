@@ -1,7 +1,6 @@
 """`pilotfish network`: show a gateway's paths, links and traffic classes. Exits 1 if a tunnel is unusable."""
 
 import argparse
-import sys
 
 from rich.console import Group
 
@@ -9,7 +8,7 @@ from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.agent_status import AgentStatus
 from agent.cli.cluster_text import columns, print_result
 from agent.cli.consensus_text import size
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 from agent.cluster.network.status import GatewayStatus
 
 
@@ -25,8 +24,7 @@ def run(args: argparse.Namespace) -> int:
         if (status := agent["network"]) is None:
             raise AdminError(f"the agent at {args.admin} is not a gateway: it has no `network.bind`")
     except AdminError as error:
-        print(f"pilotfish network: {error}", file=sys.stderr)
-        return 1
+        return fail("network", error)
     print_result(args.json, sent["network"], lambda: _render(status))
     return int(any(problem.severe for problem in status.problems))
 

@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from http.client import HTTPResponse
 from urllib.parse import quote, urlencode
@@ -16,26 +17,25 @@ from agent.cli import cluster_text as text
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, agent_request
 from agent.cli.argument_types import read_value
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain, warn, with_nearest
 from agent.cli.responses import Response
-from agent.cli.unmatched import warn, with_nearest
+from agent.cli.subcommands import Subcommands
 from agent.runtime.api.errors import ErrorBody
 from pilotfish.address import find_api
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    common.add_argument(
+    commands = Subcommands(parser, "status|hot|get|put|delete|purge")
+    commands.common.add_argument(
         "--api", help="agent's API, host:port or unix:/path (default: $PILOTFISH_API, a socket in /run/pilotfish, then 127.0.0.1:15030)"
     )
-    common.add_argument("--json", action="store_true", help="print JSON")
-    commands = parser.add_subparsers(dest="command", required=True, metavar="status|hot|get|put|delete|purge")
-    commands.add_parser("status", parents=[common], help="show memory use by namespace, and tier health")
-    hot = commands.add_parser("hot", parents=[common], help="list the most requested objects in the fleet")
+    commands.common.add_argument("--json", action="store_true", help="print JSON")
+    commands.add("status", _status, "show memory use by namespace, and tier health")
+    hot = commands.add("hot", _hot, "list the most requested objects in the fleet")
     hot.add_argument("--limit", type=int, default=20, help="maximum number of objects")
-    get = commands.add_parser("get", parents=[common], help="write an object to standard output and its metadata to standard error")
-    put = commands.add_parser("put", parents=[common], help="store an object")
-    delete = commands.add_parser("delete", parents=[common], help="delete an object from every tier")
+    get = commands.add("get", _get, "write an object to standard output and its metadata to standard error")
+    put = commands.add("put", _put, "store an object")
+    delete = commands.add("delete", _delete, "delete an object from every tier")
     for each in (get, put, delete):
         each.add_argument("namespace", help="namespace name")
         each.add_argument("key", help="object key")
@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     put.add_argument(
         "--content-type", default="application/octet-stream", help="media type, such as application/json or application/msgpack"
     )
-    purge = commands.add_parser("purge", parents=[common], help="purge a tag or a namespace from every tier and agent")
+    purge = commands.add("purge", _purge, "purge a tag or a namespace from every tier and agent")
     purge.add_argument("namespace", help="namespace name")
     selector = purge.add_mutually_exclusive_group(required=True)
     selector.add_argument("--tag", help="purge objects with this tag")
@@ -54,18 +54,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](Admin(str(find_api(args.api))), args)
+        return int(args.handler(Admin(str(find_api(args.api))), args))
     except (AdminError, OSError, ValueError) as error:
-        print(f"pilotfish objects {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"objects {args.command}", plain(str(error)))
 
 
-def _ask(
-    api: Admin, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None
-) -> tuple[HTTPResponse, bytes]:
+def _ask(api: Admin, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] = {}) -> tuple[HTTPResponse, bytes]:
     """Return the response and its body. Raises AdminError for an error status."""
     try:
-        with agent_request(api.address, method, path, body, headers or {}) as response:
+        with agent_request(api.address, method, path, body, headers) as response:
             payload = response.read()
     except http_client.ConnectError as error:
         raise AdminError(f"{api.address}: {error} (set the address with --api or $PILOTFISH_API)") from error
@@ -78,9 +75,7 @@ def _ask(
     return response, payload
 
 
-def _call[T](
-    api: Admin, method: str, path: str, kind: type[T], body: bytes | None = None, headers: dict[str, str] | None = None
-) -> Response[T]:
+def _call[T](api: Admin, method: str, path: str, kind: type[T], body: bytes | None = None, headers: Mapping[str, str] = {}) -> Response[T]:
     _, payload = _ask(api, method, path, body, headers)
     return api.read(path, payload, kind)
 
@@ -95,17 +90,20 @@ def _status(api: Admin, args: argparse.Namespace) -> int:
     return 0
 
 
+def _titled_table(title: str, left: tuple[str, ...], right: tuple[str, ...]) -> Table:
+    table = Table(*left, title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
+    for name in right:
+        table.add_column(name, justify="right")
+    return table
+
+
 def _table(found: Objects) -> Table:
     title = f"{found['entries']} objects, {found['used_bytes']:,} of {found['size_bytes']:,} B ({found['policy']})"
     for tier in found["tiers"]:
         state = "healthy" if tier["available"] and tier["writable"] else "read-only" if tier["available"] else "UNAVAILABLE"
         waits = f", {tier['queued']} writes queued, the oldest for {tier['oldest_queued_s']:g} s" if tier["queued"] else ""
         title += f"\n{tier['name']}: {state}{waits}"
-    table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
-    table.add_column("namespace")
-    table.add_column("type")
-    for name in ("objects", "bytes", "quota", "evicted", "purged", "rejected"):
-        table.add_column(name, justify="right")
+    table = _titled_table(title, ("namespace", "type"), ("objects", "bytes", "quota", "evicted", "purged", "rejected"))
     for name, row in found["namespaces"].items():
         quota = f"{row['quota_bytes']:,}" if row["quota_bytes"] else "-"
         counts = (f"{row['entries']:,}", f"{row['bytes']:,}", quota, f"{row['evictions']:,}", f"{row['purged']:,}", f"{row['rejected']:,}")
@@ -121,11 +119,7 @@ def _hot(api: Admin, args: argparse.Namespace) -> int:
 
 def _hot_table(found: HotListing) -> Table:
     title = f"{found['hot']} hot: at least {found['rate']:g} reads per second across the fleet"
-    table = Table(title=Text(title), title_justify="left", box=None, pad_edge=False, header_style="bold")
-    for name in ("namespace", "key"):
-        table.add_column(name)
-    for name in ("a second", "on this agent", "reporting agents", "hot", "cached here"):
-        table.add_column(name, justify="right")
+    table = _titled_table(title, ("namespace", "key"), ("a second", "on this agent", "reporting agents", "hot", "cached here"))
     for row in found["objects"]:
         marks = ("yes" if row["hot"] else "", "yes" if row["held"] else "")
         table.add_row(Text(row["namespace"]), Text(row["key"]), f"{row['rate']:g}", f"{row['here']:g}", str(row["agents"]), *marks)
@@ -156,13 +150,10 @@ def _delete(api: Admin, args: argparse.Namespace) -> int:
 
 
 def _print_write_result(args: argparse.Namespace, found: ObjectWritten, sent: object) -> int:
-    if args.json:
-        print(json.dumps(sent))
-    else:
-        print(
-            f"{found['version']} in {', '.join(found['stored']) or 'no layer'}"
-            + (f"; NOT YET in {found['degraded']}" if "degraded" in found else "")
-        )
+    line = f"{found['version']} in {', '.join(found['stored']) or 'no layer'}"
+    if "degraded" in found:
+        line += f"; NOT YET in {found['degraded']}"
+    print(json.dumps(sent) if args.json else line)
     return 0
 
 
@@ -191,14 +182,8 @@ def _purge(api: Admin, args: argparse.Namespace) -> int:
     found, sent = _call(api, "DELETE", f"/v1/objects/{quote(args.namespace, safe='')}?{query}", ObjectsPurged)
     if is_known and args.tag and not found["purged_here"]:
         warn("objects purge", f"no object in this agent's memory has the tag {args.tag!r}")
-    if args.json:
-        print(json.dumps(sent))
-    else:
-        print(
-            f"purged; {found['purged_here']} were in this agent's memory"
-            + (f"; NOT notified: {found['degraded']}" if "degraded" in found else "")
-        )
+    line = f"purged; {found['purged_here']} were in this agent's memory"
+    if "degraded" in found:
+        line += f"; NOT notified: {found['degraded']}"
+    print(json.dumps(sent) if args.json else line)
     return 0 if "degraded" not in found else 1
-
-
-_COMMANDS = {"status": _status, "hot": _hot, "get": _get, "put": _put, "delete": _delete, "purge": _purge}

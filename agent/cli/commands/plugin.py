@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.app.settings import ConfigError, load
+from agent.cli.messages import fail
 from agent.cli.plugin_template import filled
 from agent.hooks import HOOKS, Plugin
 from agent.proxy.plugins.loader import PluginError, bundled_names, find_plugin_class, installed
@@ -31,23 +32,19 @@ def run(args: argparse.Namespace) -> int:
 def make(name: str, directory: Path) -> int:
     """Create the plugin package. Return 2 if the name or directory is unusable."""
     if not re.fullmatch(r"[a-z][a-z0-9]*([-_][a-z0-9]+)*", name):
-        print(f"pilotfish plugin: found name {name!r}, expected lower-case letters, digits and dashes, such as rate-card", file=sys.stderr)
-        return 2
+        return fail("plugin", f"found name {name!r}, expected lower-case letters, digits and dashes, such as rate-card", 2)
     if name.replace("-", "_") in bundled_names():
-        print(f"pilotfish plugin: {name!r} is the name of a bundled plugin", file=sys.stderr)
-        return 2
+        return fail("plugin", f"{name!r} is the name of a bundled plugin", 2)
     package_dir = directory / name
     if package_dir.exists() and (not package_dir.is_dir() or any(package_dir.iterdir())):
-        print(f"pilotfish plugin: {package_dir} already exists", file=sys.stderr)
-        return 2
+        return fail("plugin", f"{package_dir} already exists", 2)
     try:
         for path, text in filled(name).items():
             file = package_dir / path
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(text, encoding="utf-8")
     except OSError as error:
-        print(f"pilotfish plugin: {error}", file=sys.stderr)
-        return 1
+        return fail("plugin", error)
     print(f"{package_dir}: created. Next:\n  cd {package_dir}\n  python -m pytest\n  pilotfish check --config pilotfish.yaml")
     return 0
 

@@ -8,6 +8,7 @@ import time
 from typing import Final
 
 from agent.cli.argument_types import duration
+from agent.cli.messages import fail
 
 ADMIN: Final = "127.0.0.1:15020"
 POLL_S: Final = 0.1
@@ -68,8 +69,7 @@ def _redirect(args: argparse.Namespace) -> int:
         )
         scripts: list[tuple[tuple[str, ...], str]] = [(_NFT, nft_rules(redirection))]
     except ValueError as error:
-        print(f"pilotfish pod redirect: {error}", file=sys.stderr)
-        return 2
+        return fail("pod redirect", error, 2)
     if args.print:
         print(scripts[0][1], refusal_rules(redirection), sep="", end="")
         return 0
@@ -79,8 +79,7 @@ def _redirect(args: argparse.Namespace) -> int:
         scripts = [((tools[family], "--noflush"), iptables_rules(redirection, family)) for family in args.families]
     for command, rules in scripts:
         if problem := _apply(command, rules):
-            print(f"pilotfish pod redirect: {command[0]}: {problem}", file=sys.stderr)
-            return 1
+            return fail("pod redirect", f"{command[0]}: {problem}")
     if has_nft and (problem := _apply(_NFT, refusal_rules(redirection))):
         print(f"pilotfish pod redirect: connections to servers that are down will be reset, not refused: nft: {problem}", file=sys.stderr)
     print(f"pilotfish pod redirect: outbound ports that go through the agent: {', '.join(args.outbound_ports) or 'none'}")
@@ -120,8 +119,7 @@ def _await(args: argparse.Namespace) -> int:
             return 0
         except AdminError as error:
             if time.monotonic() >= deadline:
-                print(f"pilotfish pod await: {error}", file=sys.stderr)
-                return 1
+                return fail("pod await", error)
         time.sleep(POLL_S)
 
 
@@ -132,8 +130,7 @@ def _leave(args: argparse.Namespace) -> int:
     try:
         Admin(args.admin).call("POST", "/withdraw", {})
     except AdminError as error:
-        print(f"pilotfish pod leave: {error}", file=sys.stderr)
-        return 1
+        return fail("pod leave", error)
     now = time.monotonic()
     deadline = now + args.after_others
     seen = now

@@ -6,8 +6,7 @@ import sys
 
 from agent.admin.responses import Purged
 from agent.cli.admin_client import Admin, AdminError, add_admin
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn
+from agent.cli.messages import fail, plain, warn
 from agent.core.statuses import UpstreamStatus
 
 SELECTORS = {
@@ -40,8 +39,7 @@ def run(args: argparse.Namespace) -> int:
     try:
         result, sent = admin.post("/cache/purge", Purged, body)
     except AdminError as error:
-        print(f"pilotfish purge: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail("purge", plain(str(error)))
     unconfirmed = [*result.get("missing", ()), *result.get("unreachable", ())]
     print(json.dumps(sent) if args.json else _describe(result, unconfirmed))
     problem = _unknown_service(admin, args.service) if args.service is not None and not result["purged"] else ""

@@ -1,8 +1,6 @@
 """`pilotfish rollout`: run or roll back a staged rollout, or a rolling restart, through the coordinator."""
 
 import argparse
-import sys
-from datetime import datetime
 
 from rich.console import Group, RenderableType
 from rich.text import Text
@@ -10,8 +8,7 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn
+from agent.cli.messages import fail, plain, warn
 from agent.core.text import plural
 from agent.fleet.coordinator.rollouts.responses import RestartStatus, RolloutStatus
 
@@ -81,8 +78,7 @@ def run(args: argparse.Namespace) -> int:
         text.print_result(args.json, sent, lambda: _one(found))
         return 0
     except CoordinatorError as error:
-        print(f"pilotfish rollout {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"rollout {args.command}", plain(str(error)))
 
 
 def _plan(args: argparse.Namespace) -> dict[str, object]:
@@ -140,7 +136,7 @@ def _one(row: RolloutStatus) -> RenderableType:
         *(f"  {warning}" for warning in row["warnings"]),
     ]
     for one in row["history"]:
-        at = datetime.fromtimestamp(one["at"]).isoformat(" ", "seconds")
+        at = text.clock(one["at"])
         lines.append(f"  {at}  {one['share']:6.1%}  {one['action']} ({one['actor']}){': ' + one['reason'] if one['reason'] else ''}")
     return Group(*(Text(plain(line)) for line in lines if line))
 

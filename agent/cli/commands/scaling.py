@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -16,8 +15,8 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError, Policy
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn, with_nearest
+from agent.cli.messages import fail, plain, warn, with_nearest
+from agent.cli.subcommands import Subcommands
 from agent.core.text import plural
 from agent.fleet.assignments import assign
 from agent.fleet.coordinator.scaling.policy import ScalingDecision
@@ -25,19 +24,18 @@ from agent.fleet.coordinator.scaling.responses import CapacityPlan, Scaling, Sca
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|set|history|wake|remove")
-    show = commands.add_parser("show", parents=[common], help="show replicas, load and reasons for autoscaled services")
+    commands = Subcommands(parser, "show|plan|set|history|wake|remove")
+    coordinator_client.add_arguments(commands.common)
+    show = commands.add("show", _show, "show replicas, load and reasons for autoscaled services")
     show.add_argument("service", nargs="?", help="service name")
-    for name, summary in (
-        ("plan", "show the next day's hourly load and replica forecast"),
-        ("history", "show recent scaling decisions and their reasons"),
-        ("wake", "scale a service up from zero replicas"),
-        ("remove", "stop autoscaling a service"),
+    for name, handler, summary in (
+        ("plan", _plan, "show the next day's hourly load and replica forecast"),
+        ("history", _history, "show recent scaling decisions and their reasons"),
+        ("wake", _wake, "scale a service up from zero replicas"),
+        ("remove", _remove, "stop autoscaling a service"),
     ):
-        commands.add_parser(name, parents=[common], help=summary).add_argument("service", help="service name")
-    change = commands.add_parser("set", parents=[common], help="set or update a service's scaling policy")
+        commands.add(name, handler, summary).add_argument("service", help="service name")
+    change = commands.add("set", _set, "set or update a service's scaling policy")
     change.add_argument("service", help="service name")
     change.add_argument(
         "change",
@@ -50,24 +48,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](coordinator_client.client(args), args)
+        args.handler(coordinator_client.client(args), args)
     except CoordinatorError as error:
-        print(f"pilotfish scaling {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"scaling {args.command}", plain(str(error)))
+    return 0
 
 
 def _path(args: argparse.Namespace, rest: str = "") -> str:
     return f"/v1/scaling/{quote(args.service, safe='')}{rest}"
 
 
-def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> None:
     if args.service is None:
         found, sent = coordinator.get("/v1/scaling", list[Scaling])
         text.print_result(args.json, sent, lambda: _all(found))
     else:
         one, sent = coordinator.get(_path(args), Scaling)
         text.print_result(args.json, sent, lambda: _one(one))
-    return 0
 
 
 def _all(found: list[Scaling]) -> RenderableType:
@@ -100,10 +97,9 @@ def _one(row: Scaling) -> RenderableType:
     return Text("\n".join([*map(plain, lines), *([error_line] if error_line else [])]))
 
 
-def _history(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _history(coordinator: Coordinator, args: argparse.Namespace) -> None:
     found, sent = coordinator.get(_path(args), Scaling)
     text.print_result(args.json, sent["history"], lambda: _decisions(found.history))
-    return 0
 
 
 def _decisions(found: Sequence[ScalingDecision]) -> RenderableType:
@@ -114,10 +110,9 @@ def _decisions(found: Sequence[ScalingDecision]) -> RenderableType:
     return table if found else Text("no decision yet")
 
 
-def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _plan(coordinator: Coordinator, args: argparse.Namespace) -> None:
     found, sent = coordinator.get(_path(args, "/plan"), CapacityPlan)
     text.print_result(args.json, sent, lambda: _hours(found))
-    return 0
 
 
 def _hours(found: CapacityPlan) -> RenderableType:
@@ -131,7 +126,7 @@ def _hours(found: CapacityPlan) -> RenderableType:
     return Group(table, Text("low and high are the 10th and 90th percentiles of the load forecast"))
 
 
-def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _set(coordinator: Coordinator, args: argparse.Namespace) -> None:
     def changed(policy: Policy) -> None:
         for assignment in args.change:
             try:
@@ -156,7 +151,6 @@ def _set(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if not found.policy.get("kubernetes"):  # its pods need not name the service
         with suppress(CoordinatorError):
             _warn_if_unreported(coordinator, args.service)
-    return 0
 
 
 def _warn_if_unreported(coordinator: Coordinator, service: str) -> None:
@@ -182,16 +176,14 @@ def _known(coordinator: Coordinator, args: argparse.Namespace) -> Policy:
         return {}
 
 
-def _wake(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _wake(coordinator: Coordinator, args: argparse.Namespace) -> None:
     sent = coordinator.post(_path(args, "/wake"), Scaling).sent
     text.print_result(args.json, sent, lambda: Text(f"{plain(args.service)} will be scaled up if it has no replicas"))
-    return 0
 
 
-def _remove(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _remove(coordinator: Coordinator, args: argparse.Namespace) -> None:
     sent = coordinator.call("DELETE", _path(args), ScalingGone).sent
     text.print_result(args.json, sent, lambda: Text(f"{plain(args.service)} is no longer autoscaled"))
-    return 0
 
 
 def _number(value: float | None) -> str:
@@ -200,6 +192,3 @@ def _number(value: float | None) -> str:
 
 def _clock(at: float) -> str:
     return time.strftime("%m-%d %H:%M:%S", time.localtime(at))
-
-
-_COMMANDS = {"show": _show, "plan": _plan, "set": _set, "history": _history, "wake": _wake, "remove": _remove}

@@ -1,9 +1,8 @@
 """`pilotfish shards`: show shard ownership and apply operator overrides."""
 
 import argparse
-import sys
-from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Literal
 from urllib.parse import quote
 
@@ -13,8 +12,8 @@ from rich.text import Text
 from agent.cli import cluster_text as text
 from agent.cli import coordinator_client
 from agent.cli.coordinator_client import Coordinator, CoordinatorError, Policy
-from agent.cli.escaping import plain
-from agent.cli.unmatched import warn, with_nearest
+from agent.cli.messages import fail, plain, warn, with_nearest
+from agent.cli.subcommands import Subcommands
 from agent.fleet.coordinator.shards.responses import KeyView, OwnerOverrides, PlanView, ShardSet, ShardSets
 
 ROWS_MAX = 40
@@ -22,63 +21,59 @@ ROWS_MAX = 40
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    common = argparse.ArgumentParser(add_help=False)
-    coordinator_client.add_arguments(common)
-    commands = parser.add_subparsers(dest="command", required=True, metavar="show|plan|move|drain|mark-dead|policy|unpin")
-    show = commands.add_parser("show", parents=[common], help="list shard sets, or show one set's owners, load, slices and recent plans")
+    commands = Subcommands(parser, "show|plan|move|drain|mark-dead|policy|unpin")
+    coordinator_client.add_arguments(commands.common)
+    show = commands.add("show", _show, "list shard sets, or show one set's owners, load, slices and recent plans")
     show.add_argument("set", nargs="?", help="shard set name (default: list all sets)")
     show.add_argument("--of", metavar="KEY", help="show this key's slot and owner")
-    plan = commands.add_parser("plan", parents=[common], help="preview the next rebalance")
+    plan = commands.add("plan", _plan, "preview the next rebalance")
     plan.add_argument("set", help="shard set name")
     plan.add_argument("--apply", action="store_true", help="apply the plan now instead of waiting for the next rebalance")
-    move = commands.add_parser("move", parents=[common], help="move a key's slot or a slot range to an agent")
+    move = commands.add("move", _move, "move a key's slot or a slot range to an agent")
     move.add_argument("set", help="shard set name")
     selector = move.add_mutually_exclusive_group(required=True)
     selector.add_argument("--of", metavar="KEY", help="move the slot containing this key")
     selector.add_argument("--slots", help="inclusive slot range, such as 0-1023")
     move.add_argument("--to", required=True, metavar="AGENT", help="new owner's agent ID")
-    drain = commands.add_parser("drain", parents=[common], help="move all shards off an agent")
+    drain = commands.add("drain", partial(_set_override, "drained"), "move all shards off an agent")
     drain.add_argument("agent", help="agent ID")
     drain.add_argument("--undo", action="store_true", help="allow the agent to own shards again")
-    bury = commands.add_parser(
+    bury = commands.add(
         "mark-dead",
+        partial(_set_override, "removed"),
+        "declare an unreachable agent permanently dead, for sets that keep unreachable owners",
         aliases=["bury"],
-        parents=[common],
-        help="declare an unreachable agent permanently dead, for sets that keep unreachable owners",
     )
     bury.set_defaults(command="bury")
     bury.add_argument("agent", help="agent ID")
     bury.add_argument("--undo", action="store_true", help="withdraw the declaration")
-    policy = commands.add_parser("policy", parents=[common], help="show or change a set's placement policy")
+    policy = commands.add("policy", _policy, "show or change a set's placement policy")
     policy.add_argument("set", help="shard set name")
     policy.add_argument("change", nargs="*", metavar="NAME=VALUE", help="settings to change, such as mode=exclusive hold=5s")
-    forgive = commands.add_parser(
-        "unpin", aliases=["forgive"], parents=[common], help="unpin slots that were pinned after repeated owner crashes"
-    )
+    forgive = commands.add("unpin", _forgive, "unpin slots that were pinned after repeated owner crashes", aliases=["forgive"])
     forgive.set_defaults(command="forgive")
     forgive.add_argument("set", help="shard set name")
 
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return _COMMANDS[args.command](coordinator_client.client(args), args)
+        args.handler(coordinator_client.client(args), args)
     except CoordinatorError as error:
-        print(f"pilotfish shards {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 1
+        return fail(f"shards {args.command}", plain(str(error)))
+    return 0
 
 
 def _path(args: argparse.Namespace, rest: str = "") -> str:
     return f"/v1/shards/{quote(args.set, safe='')}{rest}"
 
 
-def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> None:
     if args.set is None:
         sets, sent = coordinator.get("/v1/shards", ShardSets)
         text.print_result(args.json, sent, lambda: _sets(sets))
-        return 0
+        return
     found, sent = coordinator.get(_path(args, f"?key={quote(args.of, safe='')}" if args.of is not None else ""), ShardSet)
     text.print_result(args.json, sent, lambda: _key(found["key"]) if "key" in found else _set(found))
-    return 0
 
 
 def _sets(found: ShardSets) -> RenderableType:
@@ -127,11 +122,10 @@ def _set(found: ShardSet) -> RenderableType:
     return Group(*parts)
 
 
-def _plan(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _plan(coordinator: Coordinator, args: argparse.Namespace) -> None:
     path = _path(args, "/plan")
     found, sent = coordinator.post(path, PlanView) if args.apply else coordinator.get(path, PlanView)
     text.print_result(args.json, sent, lambda: _moves(found))
-    return 0
 
 
 def _moves(found: PlanView) -> RenderableType:
@@ -150,7 +144,7 @@ def _moves(found: PlanView) -> RenderableType:
     return Group(*parts)
 
 
-def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _move(coordinator: Coordinator, args: argparse.Namespace) -> None:
     body: dict[str, str | int] = {"to": args.to}
     if args.of is not None:
         body["key"] = args.of
@@ -161,20 +155,15 @@ def _move(coordinator: Coordinator, args: argparse.Namespace) -> int:
         body.update(start=int(first), end=int(last or first) + 1)
     found, sent = coordinator.post(_path(args, "/move"), PlanView, body)
     text.print_result(args.json, sent, lambda: _moves(found))
-    return 0
 
 
-def _owner(field: Literal["drained", "removed"]) -> Callable[[Coordinator, argparse.Namespace], int]:
-    def set_override(coordinator: Coordinator, args: argparse.Namespace) -> int:
-        found, sent = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", OwnerOverrides, {field: not args.undo})
-        state = field if found[field] else f"not {field}"
-        text.print_result(args.json, sent, lambda: f"{plain(args.agent)}: {state}")
-        return 0
-
-    return set_override
+def _set_override(field: Literal["drained", "removed"], coordinator: Coordinator, args: argparse.Namespace) -> None:
+    found, sent = coordinator.call("PUT", f"/v1/shard-owners/{quote(args.agent, safe='')}", OwnerOverrides, {field: not args.undo})
+    state = field if found[field] else f"not {field}"
+    text.print_result(args.json, sent, lambda: f"{plain(args.agent)}: {state}")
 
 
-def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _policy(coordinator: Coordinator, args: argparse.Namespace) -> None:
     def read() -> Policy:
         try:
             return coordinator.get(_path(args), ShardSet).value["policy"]
@@ -199,7 +188,6 @@ def _policy(coordinator: Coordinator, args: argparse.Namespace) -> int:
     if args.change:
         with suppress(CoordinatorError):
             _warn_if_ineffective(coordinator, args.set, args.change)
-    return 0
 
 
 def _warn_if_ineffective(coordinator: Coordinator, name: str, changes: list[str]) -> None:
@@ -212,18 +200,6 @@ def _warn_if_ineffective(coordinator: Coordinator, name: str, changes: list[str]
         warn("shards policy", with_nearest(f"the policy is set, but no agent owns shards of {name!r}", name, owned))
 
 
-def _forgive(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _forgive(coordinator: Coordinator, args: argparse.Namespace) -> None:
     found, sent = coordinator.post(_path(args, "/forgive"), ShardSet)
     text.print_result(args.json, sent, lambda: _set(found))
-    return 0
-
-
-_COMMANDS: dict[str, Callable[[Coordinator, argparse.Namespace], int]] = {
-    "show": _show,
-    "plan": _plan,
-    "move": _move,
-    "drain": _owner("drained"),
-    "bury": _owner("removed"),
-    "policy": _policy,
-    "forgive": _forgive,
-}

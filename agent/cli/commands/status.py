@@ -11,7 +11,7 @@ from agent.admin.responses import Cache, ServiceTotals
 from agent.cli.admin_client import Admin, AdminError, add_admin
 from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor import dependencies
-from agent.cli.escaping import plain
+from agent.cli.messages import fail, plain
 from agent.cli.responses import Response
 from agent.core.statuses import EndpointStatus, UpstreamStatus
 from agent.features.consensus.bodies import ConsensusStatus
@@ -51,8 +51,7 @@ def run(args: argparse.Namespace) -> int:
                     time.sleep(0.5)
                     view.update(table(fetch_snapshot(admin).value))
     except AdminError as error:
-        print(f"pilotfish status: {error}", file=sys.stderr)
-        return 1
+        return fail("status", error)
     return 0
 
 

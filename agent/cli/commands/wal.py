@@ -2,12 +2,13 @@
 
 import argparse
 import json
-import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from agent.cli.messages import fail
 from agent.consensus.wal.core.disk import SEGMENT
 from agent.consensus.wal.core.errors import REMEDY
 from agent.consensus.wal.core.inspect import Report, dump, inspect
@@ -27,16 +28,12 @@ def run(args: argparse.Namespace) -> int:
     try:
         return _verify(args) if args.command == "verify" else _dump(args.path)
     except OSError as error:
-        print(f"pilotfish wal {args.command}: {error}", file=sys.stderr)
-        return 2
+        return fail(f"wal {args.command}", error, 2)
 
 
 def _verify(args: argparse.Namespace) -> int:
-    folder = RealFolder(args.folder)
-    try:
+    with closing(RealFolder(args.folder)) as folder:
         report = inspect(folder)
-    finally:
-        folder.close()
     if args.json:
         print(json.dumps(_plain(report), indent=2))
     else:
@@ -89,12 +86,9 @@ def _print(folder: Path, report: Report) -> None:
 
 def _dump(path: Path) -> int:
     names = [path.name] if path.is_file() else sorted(found.name for found in path.glob(f"*{SEGMENT}"))
-    folder = RealFolder(path.parent if path.is_file() else path)
-    try:
+    with closing(RealFolder(path.parent if path.is_file() else path)) as folder:
         for name in names:
             print(name)
             for line in dump(folder, name):
                 print(f"  {line}")
-    finally:
-        folder.close()
     return 0

@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import sys
 import uuid
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -10,6 +9,7 @@ from urllib.parse import urldefrag
 
 from agent.cli import http_client
 from agent.cli.admin_client import Admin, AdminError, add_admin
+from agent.cli.messages import fail
 from agent.cli.responses import Response
 from agent.proxy.telemetry.explanation import Explanation
 
@@ -30,8 +30,7 @@ def run(args: argparse.Namespace) -> int:
         body = None if args.data is None else Path(args.data[1:]).read_bytes() if args.data.startswith("@") else args.data.encode()
         found, sent = ask(args.url, args.proxy, args.admin, body, args.header)
     except (OSError, ValueError, AdminError) as error:
-        print(f"pilotfish why: {error}", file=sys.stderr)
-        return 1
+        return fail("why", error)
     print(json.dumps(sent, indent=2) if args.json else as_text(found))
     return 0
 

@@ -7,7 +7,7 @@ from agent.cache.peers.channel import LINKS_MAX
 from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor import dependencies
 from agent.cli.doctor.collect import Found, has_problem
-from agent.cli.doctor.finding import Finding
+from agent.cli.doctor.finding import Finding, failure, warning
 from agent.proxy import flags
 
 Rule = Callable[[Found], Iterable[Finding]]
@@ -32,73 +32,63 @@ def _there(found: Found) -> Iterator[Finding]:
     if "/status" in found.sent:
         reason = found.errors.get("/readyz", "").partition(": 503 ")[2]
         if reason:
-            yield Finding(
-                grave=True,
-                what=f"the agent is not ready, so it gets no requests: {reason}",
-                do="see the findings below; the agent may also be shutting down",
+            yield failure(
+                f"the agent is not ready, so it gets no requests: {reason}", "see the findings below; the agent may also be shutting down"
             )
         return
     denial = found.errors.get("/status", "")
     if ": 401 " in denial or ": 403 " in denial:
-        yield Finding(
-            grave=True, what=f"the agent denied access: {denial}", do="set $PILOTFISH_ACCESS_TOKEN to a token with the viewer role"
-        )
+        yield failure(f"the agent denied access: {denial}", "set $PILOTFISH_ACCESS_TOKEN to a token with the viewer role")
         return
     error = next(iter(found.errors.values()), "no answer")
     others = [f"pid {one['pid']} listens on {', '.join(map(str, one['ports'])) or 'nothing'}" for one in found.processes]
     hung = [one["pid"] for one in found.processes if found.port in one["ports"]]
     if hung:
         advice = "check whether the process is suspended (`ps`) or its log reports a blocking plugin; otherwise restart it"
-        yield Finding(grave=True, what=f"the agent with pid {hung[0]} is listening but not responding: {error}", do=advice)
+        yield failure(f"the agent with pid {hung[0]} is listening but not responding: {error}", advice)
     elif others:
-        yield Finding(
-            grave=True, what=f"cannot reach an agent: {error}", do=f"other agents are running: {'; '.join(others)}. Pass --admin HOST:PORT"
-        )
+        yield failure(f"cannot reach an agent: {error}", f"other agents are running: {'; '.join(others)}. Pass --admin HOST:PORT")
     else:
-        yield Finding(grave=True, what=f"no running agent is visible to this user: {error}", do="start the agent and check its startup log")
+        yield failure(f"no running agent is visible to this user: {error}", "start the agent and check its startup log")
 
 
 def _unexpected(found: Found) -> Iterator[Finding]:
     for error in found.unexpected:
         advice = "its checks were skipped: pass an agent's address as --admin, and use the pilotfish command of that agent's version"
-        yield Finding(grave=True, what=error, do=advice)
+        yield failure(error, advice)
 
 
 def _file(found: Found) -> Iterator[Finding]:
     if found.file is None:
         return
     for problem in found.file["problems"]:
-        yield Finding(
-            grave=True, what=f"the configuration file cannot be used: {problem}", do=f"`pilotfish check --config {found.file['path']}`"
-        )
+        yield failure(f"the configuration file cannot be used: {problem}", f"`pilotfish check --config {found.file['path']}`")
 
 
 def _configuration(status: AgentStatus) -> Iterator[Finding]:
     for problem in status.get("ineffective_settings", ()):
-        yield Finding(grave=True, what=f"a setting matches no request: {problem}", do="correct it, and confirm with `pilotfish check`")
+        yield failure(f"a setting matches no request: {problem}", "correct it, and confirm with `pilotfish check`")
     reload = status["reload"]
     if reload["result"] not in ("ok", "unchanged"):
         text = "; ".join(reload["problems"]) or reload["result"]
-        yield Finding(
-            grave=True,
-            what=f"the agent is still using its previous configuration: {text}",
-            do="fix the file, or restart the agent if the change requires it",
+        yield failure(
+            f"the agent is still using its previous configuration: {text}", "fix the file, or restart the agent if the change requires it"
         )
 
 
 def _exposures(status: AgentStatus) -> Iterator[Finding]:
-    for warning in status.get("exposures", ()):
-        yield Finding(grave=False, what=warning, do="see the manual's access control guide")
+    for exposure in status.get("exposures", ()):
+        yield warning(exposure, "see the manual's access control guide")
 
 
 def identity_problems(status: AgentStatus) -> Iterator[Finding]:
     identity = status["identity"]
     if identity and identity["renewal_error"]:
         problem_text = f"certificate renewal fails, with {max(identity['expires_in_s'], 0) / 3600:.1f} h left: {identity['renewal_error']}"
-        yield Finding(grave=True, what=problem_text, do="check that the injector runs, and that this pod can reach its port 15444")
+        yield failure(problem_text, "check that the injector runs, and that this pod can reach its port 15444")
     if identity and not identity["post_quantum"]:
         problem_text = f"mTLS has no post-quantum key exchange with {identity['openssl']}"
-        yield Finding(grave=False, what=problem_text, do="run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
+        yield warning(problem_text, "run the agent on OpenSSL 3.5 or later, as the Pilotfish image does")
 
 
 def _memory(found: Found) -> Iterator[Finding]:
@@ -111,7 +101,7 @@ def _memory(found: Found) -> Iterator[Finding]:
             problem_text += f"; {name}: {mib} MiB"
     if rooms := int(metrics.get("pilotfish_rooms_loaded", 0)):
         problem_text += f"; loaded rooms: {rooms}"
-    yield Finding(grave=False, what=problem_text, do="raise the limit, lower cache sizes or delete keys; see docs/operations/memory.md")
+    yield warning(problem_text, "raise the limit, lower cache sizes or delete keys; see docs/operations/memory.md")
 
 
 def _machine(found: Found) -> Iterator[Finding]:
@@ -120,21 +110,15 @@ def _machine(found: Found) -> Iterator[Finding]:
         cause = f"the machine's load is {machine['load'][0]} on {machine['cpus']} processors"
         if machine["throttled_s"]:
             cause += f", and its container has been throttled for {machine['throttled_s']} s in total"
-        yield Finding(
-            grave=True, what=f"the agent's event loop lags by {loop['lag_s'] * 1000:.0f} ms: {cause}", do="give the agent more CPU"
-        )
+        yield failure(f"the agent's event loop lags by {loop['lag_s'] * 1000:.0f} ms: {cause}", "give the agent more CPU")
     if machine["memory_available_share"] < 0.05:
-        yield Finding(
-            grave=True,
-            what="this machine is almost out of memory",
-            do="lower cache.size and objects.size, or find the process using the memory",
-        )
+        yield failure("this machine is almost out of memory", "lower cache.size and objects.size, or find the process using the memory")
     if machine["disk_free_share"] < 0.05:
-        yield Finding(grave=True, what="the disk is nearly full: log and consensus writes will soon fail", do="free disk space")
+        yield failure("the disk is nearly full: log and consensus writes will soon fail", "free disk space")
     for process in found.processes:
         if process["files"] > 0.8 * process["files_max"]:
             text = f"pid {process['pid']} has {process['files']} files and connections open, of {process['files_max']}"
-            yield Finding(grave=True, what=text, do="raise the limit (LimitNOFILE, ulimit -n), or lower http.connections_max")
+            yield failure(text, "raise the limit (LimitNOFILE, ulimit -n), or lower http.connections_max")
 
 
 def _network(status: AgentStatus) -> Iterator[Finding]:
@@ -149,9 +133,7 @@ def _socket_balancing(found: Found) -> Iterator[Finding]:
             f"Service addresses are translated before they reach the agent (`kubernetes` became {address}), as by Cilium's kube-proxy "
             "replacement, so routes, balancing and Service annotations do not apply"
         )
-        yield Finding(
-            grave=True, what=problem_text, do="set socketLB.hostNamespaceOnly=true in Cilium's chart; see docs/operations/distributions.md"
-        )
+        yield failure(problem_text, "set socketLB.hostNamespaceOnly=true in Cilium's chart; see docs/operations/distributions.md")
 
 
 def _endpoints(found: Found) -> Iterator[Finding]:
@@ -159,11 +141,7 @@ def _endpoints(found: Found) -> Iterator[Finding]:
         rows = cluster["endpoints"]
         bad = [row for row in rows if has_problem(row)]
         if not rows:
-            yield Finding(
-                grave=True,
-                what=f"{cluster['name']} has no endpoints",
-                do="check that its host names resolve, or that a cluster member announces it",
-            )
+            yield failure(f"{cluster['name']} has no endpoints", "check that its host names resolve, or that a cluster member announces it")
         for row in bad:
             probe_result = found.probes.get(row["address"], "")
             state = f"{row['failures']} of {row['requests']} attempts failed" if row["usable"] else "is not used"
@@ -191,19 +169,13 @@ def _responses(status: AgentStatus) -> Iterator[Finding]:
         for flag, count in sorted(row["flags"].items(), key=lambda item: -item[1]):
             if flag not in OF_CLIENTS and count > FLAGGED_SHARE * row["requests"]:
                 text = f"{name}: the agent itself answered {count} of {row['requests']} requests with {flag}: {flags.MEANING.get(flag, '')}"
-                yield Finding(
-                    grave=False, what=text, do=f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` explains a single request"
-                )
+                yield warning(text, f"docs/operations/troubleshooting.md, {flag}; `pilotfish why URL` explains a single request")
         outcomes = row["outcomes"]
         hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
         lookups = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
         if lookups >= 1000 and hits < HIT_RATIO_LOW * lookups:
             text = f"{name}: the cache hit ratio is {hits / lookups:.0%}"
-            yield Finding(
-                grave=False,
-                what=text,
-                do="`pilotfish why URL` says why a response is not stored; Vary and Set-Cookie are the usual reasons",
-            )
+            yield warning(text, "`pilotfish why URL` says why a response is not stored; Vary and Set-Cookie are the usual reasons")
 
 
 def _unmatched(found: Found) -> Iterator[Finding]:
@@ -226,10 +198,9 @@ def _telemetry(found: Found) -> Iterator[Finding]:
     metrics = found.metrics
     lost = sum(metrics.get(f'pilotfish_access_log_lines_total{{result="{result}"}}', 0) for result in ("failed", "dropped"))
     if lost:
-        yield Finding(
-            grave=True,
-            what=f"{lost:.0f} lines of the access log could not be written",
-            do="check the agent's log for a missing directory, a permission error or a full disk",
+        yield failure(
+            f"{lost:.0f} lines of the access log could not be written",
+            "check the agent's log for a missing directory, a permission error or a full disk",
         )
     retried, refused = (metrics.get(f'pilotfish_tracing_exports_total{{result="{result}"}}', 0) for result in ("again", "refused"))
     accepted = metrics.get('pilotfish_tracing_exports_total{result="ok"}', 0)
@@ -245,7 +216,7 @@ def _redis_rights(status: AgentStatus) -> Iterator[Finding]:
     for tier in status["tiers"]:
         if denied := tier["denied_commands"]:
             text = f"{tier['name']}: Redis has denied {', '.join(denied)} in the last minute"
-            yield Finding(grave=True, what=text, do="give its user the rights in docs/guides/tiers.md#redis-requirements")
+            yield failure(text, "give its user the rights in docs/guides/tiers.md#redis-requirements")
     coherence = status["coherence"]
     if coherence is None:
         return
@@ -253,29 +224,25 @@ def _redis_rights(status: AgentStatus) -> Iterator[Finding]:
         if tracking["refused"] and not tracking["of"]:
             text = f"{name}: Redis refuses client tracking, so objects are read from Redis instead of L1: {tracking['refused']}"
             advice = "allow PING, CLIENT TRACKING and CLIENT CACHING and restart the agent; see docs/guides/tiers.md#redis-requirements"
-            yield Finding(grave=False, what=text, do=advice)
+            yield warning(text, advice)
     if coherence["regions"] and not coherence["regions"]["trusted"]:
         text = "this region has not caught up with the others' invalidations, so shared objects are read from L3"
-        yield Finding(
-            grave=False, what=text, do="check that the agents reach both tiers, and may run XADD and XRANGE in L3, and PTTL in L2"
-        )
+        yield warning(text, "check that the agents reach both tiers, and may run XADD and XRANGE in L3, and PTTL in L2")
 
 
 def _parts(status: AgentStatus) -> Iterator[Finding]:
     yield from _redis_rights(status)
     for tier in status["tiers"]:
         if tier["problem"]:
-            yield Finding(grave=True, what=f"{tier['name']}: {tier['problem']}", do="check the Redis requirements in docs/guides/tiers.md")
+            yield failure(f"{tier['name']}: {tier['problem']}", "check the Redis requirements in docs/guides/tiers.md")
         for node in tier["nodes"]:
             if node["reason"]:
-                yield Finding(
-                    grave=True,
-                    what=f"{tier['name']}: {node['address']}: {node['reason']}",
-                    do="`pilotfish redis check`; docs/operations/troubleshooting.md",
+                yield failure(
+                    f"{tier['name']}: {node['address']}: {node['reason']}", "`pilotfish redis check`; docs/operations/troubleshooting.md"
                 )
     lost = status["objects"]["writes_lost"] if status["objects"] else 0
     if lost:
-        yield Finding(grave=True, what=f"{lost} object writes never reached their tier", do="docs/guides/objects.md#data-types")
+        yield failure(f"{lost} object writes never reached their tier", "docs/guides/objects.md#data-types")
     for name, row in status["plugins"].items():
         if row["faults"]:
             off = "is disabled" if not row["enabled"] else "fails"
@@ -286,16 +253,11 @@ def _cluster_health(found: Found) -> Iterator[Finding]:
     if found.cluster_health is None:
         return
     if problem := found.cluster_health["problem"]:
-        yield Finding(
-            grave=True,
-            what=problem,
-            do="docs/operations/cluster.md: members need one name and key, distinct ids, TCP and UDP",
-        )
+        yield failure(problem, "docs/operations/cluster.md: members need one name and key, distinct ids, TCP and UDP")
     for each in found.cluster_health["failing_announcements"]:
-        yield Finding(
-            grave=True,
-            what=f"{each} is not announced because its health check fails",
-            do="check that the application is listening and serves the `health` path under `announce`",
+        yield failure(
+            f"{each} is not announced because its health check fails",
+            "check that the application is listening and serves the `health` path under `announce`",
         )
 
 
@@ -325,7 +287,7 @@ def _cluster(found: Found) -> Iterator[Finding]:
     disconnected = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
     if disconnected and len(peers) <= LINKS_MAX:  # larger fleets connect on demand
         text = f"{len(disconnected)} of {len(peers)} cache peers are unreachable: {', '.join(disconnected[:5])}"
-        yield Finding(grave=False, what=text, do="check that TCP is allowed on the cluster.peers.bind port")
+        yield warning(text, "check that TCP is allowed on the cluster.peers.bind port")
 
 
 def _on_status(rule: Callable[[AgentStatus], Iterable[Finding]]) -> Rule:

@@ -1,5 +1,6 @@
 """Collects diagnostics from the agent, host and config file. A missing response is a finding, not an error."""
 
+import ipaddress
 import os
 import platform
 import re
@@ -8,6 +9,7 @@ import shlex
 import socket
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypedDict
@@ -18,7 +20,6 @@ from agent.admin.responses import Loop
 from agent.app.settings import ConfigError, load
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.agent_status import AgentStatus
-from agent.cli.doctor.socket_balancing import translated_address
 from agent.cluster.cpu_throttling import Throttle
 from agent.cluster.status import Member
 from agent.core.host_port import host_and_port, port_of
@@ -247,3 +248,21 @@ def probe(address: str) -> str:
     except (OSError, ValueError) as error:
         return (getattr(error, "strerror", None) or str(error)).lower()
     return "connected"
+
+
+def translated_address(environ: Mapping[str, str]) -> str:
+    """The address that replaces that of the Service `kubernetes` in this pod. Empty if none does, or outside Kubernetes.
+
+    Socket-level load balancing, as in Cilium's kube-proxy replacement, replaces a Service's address with a pod's inside `connect`, before
+    the redirect rules see it. The agent then cannot tell which Service was meant. `getpeername` hides the replacement, but the kernel's
+    socket table shows it.
+    """
+    with suppress(KeyError, ValueError, OverflowError, OSError, psutil.Error):
+        service = ipaddress.ip_address(environ["KUBERNETES_SERVICE_HOST"])
+        with socket.socket(socket.AF_INET if service.version == 4 else socket.AF_INET6) as probe:
+            probe.setblocking(False)  # the handshake need not finish  # noqa: FBT003
+            probe.connect_ex((str(service), int(environ["KUBERNETES_SERVICE_PORT"])))
+            for connection in psutil.Process().net_connections("tcp"):
+                if connection.fd == probe.fileno() and connection.raddr and ipaddress.ip_address(connection.raddr.ip) != service:
+                    return str(connection.raddr.ip)
+    return ""

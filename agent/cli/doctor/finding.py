@@ -4,7 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +14,14 @@ class Finding:
     grave: bool
     what: str
     do: str
+
+
+def failure(what: str, do: str) -> Finding:
+    return Finding(grave=True, what=what, do=do)
+
+
+def warning(what: str, do: str) -> Finding:
+    return Finding(grave=False, what=what, do=do)
 
 
 def print_findings(findings: Sequence[Finding], as_json: bool) -> None:

@@ -1,13 +1,15 @@
-"""Reads what the checks need from Kubernetes objects."""
+"""Reads what the checks need from Kubernetes objects, and describes a finding about one."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
 import msgspec
 
+from agent.cli.doctor.finding import Finding
 from agent.core.identity.policy import ANONYMOUS
 from agent.fleet.injector import constants
 from agent.fleet.injector.findings import running_pod
@@ -155,3 +157,28 @@ def target_port(pod: Pod, service_port: Object) -> int:
 
 def workloads(pods: Iterable[Pod]) -> str:
     return ", ".join(sorted({pod.workload for pod in pods}))
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterFinding(Finding):
+    check: str
+    """A stable name for scripts."""
+    object: str
+    """``NAMESPACE/KIND/NAME``, ``namespace/NAME``, or empty for the cluster."""
+
+
+def error(check: str, subject: str, what: str, do: str) -> ClusterFinding:
+    return finding(check, subject, what, do, grave=True)
+
+
+def warning(check: str, subject: str, what: str, do: str) -> ClusterFinding:
+    return finding(check, subject, what, do, grave=False)
+
+
+def finding(check: str, subject: str, what: str, do: str, *, grave: bool) -> ClusterFinding:
+    return ClusterFinding(grave, f"{subject}: {what}" if subject else what, do, check, subject)
+
+
+def not_checked(part: str, reason: object) -> ClusterFinding:
+    """An error, because a check that could not look must not pass."""
+    return error("not-checked", "", f"cannot check {part}: {reason}", "Run the check again, with a role that may read them.")

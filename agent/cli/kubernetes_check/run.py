@@ -4,14 +4,18 @@ from collections.abc import Iterator, Mapping
 from time import time
 
 from agent.cli.kubectl import Kubectl, KubectlError
-from agent.cli.kubernetes_check.certificates import check_authority, check_serving_certificates
-from agent.cli.kubernetes_check.control_plane import check_injection, check_workloads
-from agent.cli.kubernetes_check.finding import ClusterFinding, error, not_checked
-from agent.cli.kubernetes_check.objects import Pods, annotations_of, labels_of
-from agent.cli.kubernetes_check.pods import check_namespaces, check_opt_outs, check_pods, follow_caller_lists, namespaces_with_mtls
+from agent.cli.kubernetes_check.control_plane import check_authority, check_injection, check_serving_certificates, check_workloads
+from agent.cli.kubernetes_check.objects import ClusterFinding, Pods, annotations_of, error, labels_of, not_checked
+from agent.cli.kubernetes_check.pods import (
+    check_namespaces,
+    check_opt_outs,
+    check_pods,
+    check_services,
+    follow_caller_lists,
+    namespaces_with_mtls,
+)
 from agent.cli.kubernetes_check.release import Release, find_webhooks, load_release
 from agent.cli.kubernetes_check.scrapes import check_scrapes, find_monitors, find_scrapers
-from agent.cli.kubernetes_check.services import check_services
 from agent.fleet.injector.policy import Namespace
 
 

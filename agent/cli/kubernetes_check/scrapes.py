@@ -5,8 +5,19 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from agent.cli.kubectl import Kubectl
-from agent.cli.kubernetes_check.finding import ClusterFinding, error, finding
-from agent.cli.kubernetes_check.objects import Object, Pod, Pods, annotations_of, labels_of, selects, subject_of, target_port
+from agent.cli.kubernetes_check.objects import (
+    ClusterFinding,
+    Object,
+    Pod,
+    Pods,
+    annotations_of,
+    error,
+    finding,
+    labels_of,
+    selects,
+    subject_of,
+    target_port,
+)
 from agent.fleet.injector.constants import METRICS, PREFIX, PROBE_PORT
 from agent.fleet.kubernetes.declared_probes import METRICS_PATH
 

@@ -1,45 +1,130 @@
-"""Implements the `pilotfish redis` subcommands."""
+"""Implements the `pilotfish redis` subcommands, for the servers that the command line or an agent's configuration names."""
 
 import argparse
 import asyncio
 import json
+import os
 import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from msgspec import Struct, ValidationError, convert, to_builtins
 
+from agent.app.settings import ConfigError, load
 from agent.cache.redis.cluster.finding import CRITICAL, WARNING, Thresholds, worst
 from agent.cache.redis.cluster.load import Measures
 from agent.cache.redis.cluster.plan import Move, Rules, SlotMovePlan
 from agent.cache.redis.cluster.repair import Repair
 from agent.cache.redis.cluster.report import blocking
 from agent.cache.redis.cluster.slots import SLOTS, key_slot
+from agent.cache.redis.config import TierConfig, TierTls
+from agent.cache.redis.connect import credentials, tls_context
+from agent.cache.redis.interfaces import TierError
 from agent.cache.redis.manager import inspection
 from agent.cache.redis.manager.fleet import Fleet, Unreachable
 from agent.cache.redis.manager.gather import SamplingOptions
 from agent.cache.redis.manager.inspection import Inspection
-from agent.cache.redis.manager.manager_lock import ClusterBusy, ensure_exclusive
+from agent.cache.redis.manager.manager_lock import ClusterBusy, client_name, ensure_exclusive
 from agent.cache.redis.manager.mover import Mover, node_timeout
-from agent.cache.redis.manager.node import NodeError, ReplyError
+from agent.cache.redis.manager.node import ConnectionOptions, NodeError, ReplyError
 from agent.cache.redis.manager.rebalance import Outcome, Rebalance
 from agent.cache.redis.manager.repairer import Repairer
 from agent.cache.redis.manager.throttle import RateLimits, Throttle
+from agent.cache.redis.urls import expand
+from agent.cache.redis.validate import split_place
 from agent.cli import http_client
-from agent.cli.cluster_text import print_result
+from agent.cli.cluster_text import print_result, show
 from agent.cli.commands.redis import output as text
-from agent.cli.commands.redis.target import RedisTarget, UsageError, where
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
+from agent.framework.config import Settings
 
 FAILURES: Final = (Unreachable, NodeError, ReplyError, ClusterBusy)
 PROGRESS_S: Final = 5.0
 
-__all__ = ["COMMANDS", "FAILURES", "UsageError", "where"]
 BYTES_MAX: Final = 16 * 1024 * 1024
+
+
+class UsageError(Exception):
+    """The arguments or the configuration file are invalid."""
+
+
+class RedisTarget(Struct, frozen=True):
+    """A Redis deployment. `mode` comes from the configuration; if empty, it is detected from the servers."""
+
+    seeds: tuple[str, ...]
+    mode: str
+    master: str
+    access: ConnectionOptions
+    sentinel_access: ConnectionOptions
+
+
+def where(args: argparse.Namespace) -> RedisTarget:
+    """Raises UsageError."""
+    config, mode = _from_flags(args) if args.nodes else _from_file(args)
+    for node in config.nodes:
+        if split_place(node) is None:
+            raise UsageError(f"found node {node!r}, expected host:port")
+    try:
+        context = tls_context(config)
+        login, sentinel_login = credentials(config), credentials(config, sentinel=True)
+    except TierError as error:
+        raise UsageError(error.detail) from error
+    name = config.tls.server_name if config.tls is not None else ""
+    # Read-only commands set no client name: they must not look like an active manager, and may lack the permission.
+    own = client_name() if args.command == "rebalance" or (args.command == "check" and args.fix) else ""
+    access = ConnectionOptions(*login, context, name, args.timeout, own)
+    return RedisTarget(config.nodes, mode, config.master, access, ConnectionOptions(*sentinel_login, context, name, args.timeout))
+
+
+def agent_settings(args: argparse.Namespace) -> Settings:
+    """The settings of the agent whose identity the command may use. `--nodes` works without any."""
+    with suppress(ConfigError):
+        if args.config is not None:
+            return load(Path(args.config), os.environ)
+    return Settings()
+
+
+def _from_flags(args: argparse.Namespace) -> tuple[TierConfig, str]:
+    nodes = tuple(word.strip() for word in args.nodes.split(",") if word.strip())
+    tls = None
+    if args.tls or args.tls_authorities or args.tls_certificate:
+        tls = TierTls(
+            authorities=args.tls_authorities, certificate=args.tls_certificate, key=args.tls_key, server_name=args.tls_server_name
+        )
+    config = TierConfig(
+        nodes=nodes,
+        master=args.master,
+        username=args.username,
+        password_file=args.password_file,
+        sentinel_username=args.sentinel_username,
+        sentinel_password_file=args.sentinel_password_file,
+        tls=tls,
+    )
+    fields = to_builtins(config)
+    expand(fields)
+    try:
+        return convert(fields, TierConfig), ""
+    except ValidationError as error:
+        raise UsageError(f"--nodes: {error}") from error
+
+
+def _from_file(args: argparse.Namespace) -> tuple[TierConfig, str]:
+    if args.config is None:
+        raise UsageError("--nodes host:port,… or --config FILE is required")
+    try:
+        settings = load(Path(args.config), os.environ)
+    except ConfigError as error:
+        raise UsageError(str(error)) from error
+    config: TierConfig | None = getattr(settings.tiers, args.tier)
+    if config is None:
+        raise UsageError(f"{args.config} has no tiers.{args.tier}")
+    return config, config.mode
 
 
 def reported_operations(sources: Sequence[str]) -> dict[int, float]:
@@ -70,61 +155,51 @@ def _read(source: str) -> bytes:
     return http_client.download(source, BYTES_MAX)
 
 
-async def _inspect(target: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet | None]:
-    """Inspect the deployment. For Redis Cluster, also return the open fleet, which the caller must close."""
-    hot = reported_operations(args.hot)
-    effort = SamplingOptions(interval_s=args.interval, scan_keys=args.scan_keys)
-    mode = target.mode or await inspection.mode_of(
-        target.seeds, target.access if not target.sentinel_access.password else target.sentinel_access
-    )
-    if mode == inspection.STANDALONE:
-        return await inspection.inspect_servers(target.seeds, target.access, effort, Thresholds()), None
-    if mode == inspection.SENTINEL:
-        return await inspection.inspect_sentinels(
-            target.seeds, target.access, target.sentinel_access, target.master, effort, Thresholds()
-        ), None
+@asynccontextmanager
+async def _cluster(target: RedisTarget) -> AsyncIterator[Fleet]:
+    """The nodes of a Redis Cluster, which connect on first use."""
     fleet = Fleet(target.seeds, target.access)
     try:
-        return await inspection.inspect_cluster(fleet, effort, Thresholds(), hot), fleet
-    except BaseException:
+        yield fleet
+    finally:
         await fleet.close()
-        raise
 
 
-async def _inspect_cluster(target: RedisTarget, args: argparse.Namespace) -> tuple[Inspection, Fleet]:
-    inspection, fleet = await _inspect(target, args)
-    if fleet is None:
-        raise UsageError(f"{target.seeds[0]} is {inspection.mode}: only a cluster has slots")
-    return inspection, fleet
+async def _inspect(target: RedisTarget, fleet: Fleet, args: argparse.Namespace) -> Inspection:
+    """Inspect the deployment. Only Redis Cluster uses `fleet`."""
+    hot = reported_operations(args.hot)
+    effort = SamplingOptions(interval_s=args.interval, scan_keys=args.scan_keys)
+    access = target.sentinel_access if target.sentinel_access.password else target.access
+    mode = target.mode or await inspection.mode_of(target.seeds, access)
+    if mode == inspection.STANDALONE:
+        return await inspection.inspect_servers(target.seeds, target.access, effort, Thresholds())
+    if mode == inspection.SENTINEL:
+        return await inspection.inspect_sentinels(target.seeds, target.access, target.sentinel_access, target.master, effort, Thresholds())
+    return await inspection.inspect_cluster(fleet, effort, Thresholds(), hot)
 
 
 async def _status(target: RedisTarget, args: argparse.Namespace) -> int:
-    inspection, fleet = await _inspect(target, args)
-    if fleet is not None:
-        await fleet.close()
+    async with _cluster(target) as fleet:
+        inspection = await _inspect(target, fleet, args)
     print_result(args.json, text.inspection_json(inspection), lambda: text.status(inspection))
     return 0
 
 
 async def _check(target: RedisTarget, args: argparse.Namespace) -> int:
-    repaired: list[Any] = []
-    if args.fix:
-        repaired = await _fix(target, args)
-    inspection, fleet = await _inspect(target, args)
-    if fleet is not None:
-        await fleet.close()
+    repaired = await _fix(target, args) if args.fix else []
+    async with _cluster(target) as fleet:
+        inspection = await _inspect(target, fleet, args)
     found = {"mode": inspection.mode, "findings": msgspec.to_builtins(inspection.findings)}
     if args.fix:
         found["repaired"] = msgspec.to_builtins(repaired)
-    print_result(args.json, found, lambda: text.check(inspection))
+    print_result(args.json, found, lambda: text.problems(inspection.findings))
     return {CRITICAL: 3, WARNING: 1}.get(worst(inspection.findings), 0)
 
 
 async def _fix(target: RedisTarget, args: argparse.Namespace) -> list[Any]:
     if (target.mode or await inspection.mode_of(target.seeds, target.access)) != inspection.CLUSTER:
         raise UsageError("--fix requires Redis Cluster")
-    fleet = Fleet(target.seeds, target.access)
-    try:
+    async with _cluster(target) as fleet:
         await fleet.refresh()
         await ensure_exclusive(fleet)
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
@@ -137,8 +212,6 @@ async def _fix(target: RedisTarget, args: argparse.Namespace) -> list[Any]:
             if one.error:
                 print(plain(f"slot {one.repair.slot}: {one.error}"), file=sys.stderr)
         return done
-    finally:
-        await fleet.close()
 
 
 def _throttle(args: argparse.Namespace) -> Throttle:
@@ -147,15 +220,16 @@ def _throttle(args: argparse.Namespace) -> Throttle:
 
 
 async def _plan(target: RedisTarget, args: argparse.Namespace) -> int:
-    inspection, fleet = await _inspect_cluster(target, args)
-    await fleet.close()
-    plan = _build_plan(inspection, args)
+    async with _cluster(target) as fleet:
+        inspection = await _inspect(target, fleet, args)
+    plan = _build_plan(target, inspection, args)
     print_result(args.json, text.plan_json(plan), lambda: text.plan(plan))
     return 0
 
 
-def _build_plan(seen: Inspection, args: argparse.Namespace) -> SlotMovePlan:
-    assert seen.topology is not None
+def _build_plan(target: RedisTarget, seen: Inspection, args: argparse.Namespace) -> SlotMovePlan:
+    if seen.topology is None:
+        raise UsageError(f"{target.seeds[0]} is {seen.mode}: only a cluster has slots")
     serving = {member.address: member.id for member in seen.topology.serving()}
     capacity: dict[str, float] = {}
     for item in args.weight:
@@ -183,14 +257,14 @@ def _id(name: str, serving: dict[str, str]) -> str:
 
 
 async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
-    inspection, fleet = await _inspect_cluster(target, args)
-    try:
-        plan = _build_plan(inspection, args)
+    async with _cluster(target) as fleet:
+        inspection = await _inspect(target, fleet, args)
+        plan = _build_plan(target, inspection, args)
         if args.dry_run or not args.yes or not plan.moves:
             print_result(args.json, {"plan": text.plan_json(plan), "done": None}, lambda: text.plan(plan, hint=bool(plan.moves)))
             return 0
         if not args.json:
-            print_result(as_json=False, value=None, render=lambda: text.plan(plan))
+            show(text.plan(plan))
         await ensure_exclusive(fleet)
         blockers = blocking(inspection.findings)
         if blockers:
@@ -198,8 +272,6 @@ async def _rebalance(target: RedisTarget, args: argparse.Namespace) -> int:
             raise ClusterBusy(f"{summary}; run `pilotfish redis check --fix` first, or follow the advice from `check`")
         mover = Mover(fleet, _throttle(args), await node_timeout(fleet), args.key_bytes_max)
         outcome = await _execute(fleet, mover, plan)
-    finally:
-        await fleet.close()
     done = msgspec.to_builtins(outcome)
     print_result(args.json, {"plan": text.plan_json(plan), "done": done}, lambda: text.outcome(outcome, len(plan.moves)))
     return 1 if outcome.stopped or outcome.skipped else 0

@@ -2,11 +2,11 @@
 
 import argparse
 import os
-import sys
 from pathlib import Path
 from typing import Final
 
 from agent.cli.argument_types import non_negative, whole_number
+from agent.cli.messages import fail, plain
 
 CRITICAL_EXIT: Final = 3
 """The other exit codes are 0 (healthy), 1 (warnings or failure) and 2 (usage error)."""
@@ -116,21 +116,13 @@ def run(args: argparse.Namespace) -> int:
     import asyncio
 
     from agent.app.borrowed_identity import borrowed_identity
-    from agent.cli.commands.redis.actions import COMMANDS, FAILURES, UsageError, where
-    from agent.cli.commands.redis.target import agent_settings
-    from agent.cli.escaping import plain
+    from agent.cli.commands.redis.actions import COMMANDS, FAILURES, UsageError, agent_settings, where
 
     try:
         target = where(args)
-    except UsageError as error:
-        print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 2
-    try:
         with borrowed_identity(agent_settings(args)):
             return asyncio.run(COMMANDS[args.command](target, args))
     except UsageError as error:
-        print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
-        return 2
+        return fail(f"redis {args.command}", plain(str(error)), 2)
     except (*FAILURES, OSError) as error:
-        print(f"pilotfish redis {args.command}: {plain(str(error))}", file=sys.stderr)
-        return CRITICAL_EXIT if args.command == "check" else 1
+        return fail(f"redis {args.command}", plain(str(error)), CRITICAL_EXIT if args.command == "check" else 1)

@@ -18,7 +18,7 @@ from agent.cache.redis.cluster.units import size
 from agent.cache.redis.manager.inspection import CLUSTER, SENTINEL, Inspection
 from agent.cache.redis.manager.rebalance import Outcome
 from agent.cli.cluster_text import ago, columns
-from agent.cli.escaping import plain
+from agent.cli.messages import plain
 
 SEVERITIES: Final = {CRITICAL: "bold red", WARNING: "yellow", INFO: "bright_black"}
 STATES: Final = {"up": "green", "suspected": "yellow", "unreachable": "red", "failed": "red"}
@@ -53,7 +53,7 @@ def status(seen: Inspection) -> RenderableType:
         for key in seen.big[:SHOWN]:
             table.add_row(Text(plain(key.key)), key.kind, size(key.bytes), str(key.elements), str(key.slot))
         parts += [Text(""), table]
-    return Group(*parts, Text(""), _findings(seen.findings))
+    return Group(*parts, Text(""), problems(seen.findings))
 
 
 def _head(seen: Inspection) -> Text:
@@ -82,25 +82,10 @@ def _plural(count: int, one: str, more: str) -> str:
 
 
 def _nodes(rows: list[Row], mode: str) -> Table:
-    names = [
-        "node",
-        "role",
-        "state",
-        "of",
-        "slots",
-        "keys",
-        "memory",
-        "ops/s",
-        "hits",
-        "cpu",
-        "ping ms",
-        "clients",
-        "lag",
-        "saved",
-        "version",
-    ]
-    if mode != CLUSTER:
-        names.remove("slots")
+    names = ["node", "role", "state", "of"]
+    if mode == CLUSTER:
+        names.append("slots")
+    names += ["keys", "memory", "ops/s", "hits", "cpu", "ping ms", "clients", "lag", "saved", "version"]
     table = columns(*names, right=("slots", "keys", "ops/s", "hits", "cpu", "ping ms", "clients", "lag", "saved"))
     for row in rows:
         state = Text(row.state, style=STATES.get(row.state, ""))
@@ -149,7 +134,7 @@ def _heaviest(inspection: Inspection) -> list[tuple[int, float]]:
     return sorted(((slot, weight[slot]) for slot in inspection.loads), key=lambda pair: (-pair[1], pair[0]))[:SHOWN]
 
 
-def _findings(findings: list[Finding]) -> RenderableType:
+def problems(findings: list[Finding]) -> RenderableType:
     if not findings:
         return Text("no problems found", style="green")
     places: dict[tuple[str, ...], list[str]] = {}
@@ -167,11 +152,6 @@ def _findings(findings: list[Finding]) -> RenderableType:
 def _places(where: list[str]) -> str:
     shown = ", ".join(where[:3])
     return shown + (f" and {len(where) - 3} more" if len(where) > 3 else "")
-
-
-def check(seen: Inspection) -> RenderableType:
-    """Render only the findings."""
-    return _findings(seen.findings)
 
 
 def plan_json(made: SlotMovePlan) -> dict[str, Any]:

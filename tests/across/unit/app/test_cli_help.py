@@ -5,9 +5,8 @@ import shlex
 import msgspec
 import pytest
 
-from agent.cli.everyday_settings import EVERYDAY
-from agent.cli.help import EXAMPLES
-from agent.cli.main import COMMANDS, build_parser, main
+from agent.cli.commands.config import EVERYDAY
+from agent.cli.main import COMMANDS, EXAMPLES, build_parser, main
 from agent.framework.config import Settings
 
 

@@ -8,12 +8,11 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from agent.cli.kubernetes_check.certificates import check_authority, check_serving_certificates
+from agent.cli.kubernetes_check.control_plane import check_authority, check_serving_certificates
 from agent.cli.kubernetes_check.objects import Pods
-from agent.cli.kubernetes_check.pods import check_opt_outs, check_pods, follow_caller_lists
+from agent.cli.kubernetes_check.pods import check_opt_outs, check_pods, check_services, follow_caller_lists
 from agent.cli.kubernetes_check.release import Release
 from agent.cli.kubernetes_check.scrapes import check_scrapes
-from agent.cli.kubernetes_check.services import check_services
 from agent.fleet.identity.authority import advance
 from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
 from agent.fleet.injector.pod import PASS_ALL, inject

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from agent.cli.doctor.socket_balancing import translated_address
+from agent.cli.doctor.collect import translated_address
 
 
 @pytest.mark.parametrize(("service", "expected"), [("127.0.0.1", ""), ("0.0.0.0", "127.0.0.1"), ("not an address", "")])

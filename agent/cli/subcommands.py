@@ -1,0 +1,17 @@
+"""Declares a command's subcommands, with the options that they share."""
+
+import argparse
+from collections.abc import Callable, Sequence
+
+
+class Subcommands:
+    """After parsing, `args.command` names the chosen subcommand and `args.handler` implements it. Add options to `common` first."""
+
+    def __init__(self, parser: argparse.ArgumentParser, metavar: str) -> None:
+        self.common = argparse.ArgumentParser(add_help=False)
+        self.subparsers = parser.add_subparsers(dest="command", required=True, metavar=metavar)
+
+    def add(self, name: str, handler: Callable[..., int | None], summary: str, aliases: Sequence[str] = ()) -> argparse.ArgumentParser:
+        added = self.subparsers.add_parser(name, aliases=aliases, parents=[self.common], help=summary)
+        added.set_defaults(handler=handler)
+        return added
