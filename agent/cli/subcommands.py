@@ -5,7 +5,10 @@ from collections.abc import Callable, Sequence
 
 
 class Subcommands:
-    """After parsing, `args.command` names the chosen subcommand and `args.handler` implements it. Add options to `common` first."""
+    """Declares subcommands that have the options of `common`, which must be added first.
+
+    After parsing, `args.command` names the chosen one. `args.handler` runs it, and returns the exit code, or None for success.
+    """
 
     def __init__(self, parser: argparse.ArgumentParser, metavar: str) -> None:
         self.common = argparse.ArgumentParser(add_help=False)

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Mapping
+from itertools import accumulate
 from time import perf_counter
 from typing import Final
 
@@ -17,16 +18,12 @@ WINDOW: Final = 10
 """Number of one-second readings over which latencies are computed."""
 SERVICES_MAX: Final = 32
 SAMPLES_MIN: Final = 20
-REPORT_S: Final = 30.0
-"""Default lifetime of an application's report."""
 
 
 class AppReport:
     """The application's self-reported load (`POST /load`). Omitted values are None."""
 
-    def __init__(
-        self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float = REPORT_S
-    ) -> None:
+    def __init__(self, ai: float | None, in_flight: int | None, queue: int | None, metrics: Mapping[str, float], ttl_s: float) -> None:
         self.shares = {name: min(metrics[name], 1.0) for name in ("cpu", "memory", "network") if 0.0 <= metrics.get(name, -1.0) <= 2.0}
         """Larger values are in some other unit."""
         self.ai = ai
@@ -60,12 +57,8 @@ class LatencyWindow:
 
 
 def _quantile(window: list[int], wanted: float) -> float:
-    seen = 0
-    for bucket, count in enumerate(window):
-        seen += count
-        if seen >= wanted:
-            return LATENCY_BOUNDS_S[min(bucket, len(LATENCY_BOUNDS_S) - 1)]
-    return LATENCY_BOUNDS_S[-1]
+    reached = (bound for bound, seen in zip(LATENCY_BOUNDS_S, accumulate(window), strict=False) if seen >= wanted)
+    return next(reached, LATENCY_BOUNDS_S[-1])
 
 
 class LoadMeter:

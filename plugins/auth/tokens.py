@@ -170,13 +170,11 @@ class TokenChecker:
             "verify_sub": False,  # many issuers use numbers
             "verify_jti": False,
         }
-        for index, key in enumerate(usable):
+        for key in usable:
             try:
                 bound = jwt.Key.load(key.key, algorithm)
                 claims: dict[str, Any] = jwt.decode(token, bound, [algorithm], options, issuer=list(self._issuers) or None)
-            except jwt.InvalidSignatureError as error:
-                if index + 1 == len(usable):
-                    raise unverified("the token's signature is wrong") from error
+            except jwt.InvalidSignatureError:
                 continue
             except jwt.MissingRequiredClaimError as error:
                 raise TokenError(f"the token has no {error.claim}") from error
@@ -191,7 +189,7 @@ class TokenChecker:
             except (TypeError, ValueError, OverflowError) as error:
                 raise TokenError("the token's times are not numbers") from error
             return claims
-        raise TokenError("the token's signature is wrong")
+        raise unverified("the token's signature is wrong")
 
     def _check_audience(self, claims: dict[str, Any]) -> None:
         """Apply RFC 7519 section 4.1.3. Amazon Cognito's access tokens name their application in ``client_id`` instead."""

@@ -43,12 +43,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return int(args.handler(args))
+        return args.handler(args) or 0
     except (CoordinatorError, OSError, ValueError) as error:
         return fail(f"audit {args.command}", plain(str(error)), 2 if args.command == "verify" else 1)
 
 
-def _show(args: argparse.Namespace) -> int:
+def _show(args: argparse.Namespace) -> None:
     after = "" if args.after is None else f"&after={args.after}"
     page, sent = coordinator_client.client(args).get(f"/v1/audit?limit={args.limit}{after}", Page)
 
@@ -60,7 +60,6 @@ def _show(args: argparse.Namespace) -> int:
         return table
 
     text.print_result(args.json, sent["records"], render)
-    return 0
 
 
 def _short(value: object) -> str:
@@ -68,14 +67,13 @@ def _short(value: object) -> str:
     return rendered if len(rendered) <= SHOWN_MAX else rendered[: SHOWN_MAX - 1] + "…"
 
 
-def _export(args: argparse.Namespace) -> int:
+def _export(args: argparse.Namespace) -> None:
     _, records = _live(coordinator_client.client(args), args.after)
     for record in records:
         print(msgspec.json.encode(record).decode())
-    return 0
 
 
-def _user(args: argparse.Namespace) -> int:
+def _user(args: argparse.Namespace) -> None:
     from agent.access.journal import read_records, records_about
     from agent.access.readers import Ownership
 
@@ -87,7 +85,6 @@ def _user(args: argparse.Namespace) -> int:
     trails = [records_about(args.user, directory, ownership) for directory in args.directories]
     for record in heapq.merge(*trails, key=lambda record: record["timestamp"]):
         print(json.dumps(record))
-    return 0
 
 
 def _verify(args: argparse.Namespace) -> int:

@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return int(args.handler(Admin(args.admin), args))
+        return args.handler(Admin(args.admin), args) or 0
     except (AdminError, OSError, ValueError) as error:
         return fail(f"cluster {args.command}", plain(str(error)))
 
@@ -107,24 +107,21 @@ def _keys(admin: Admin, args: argparse.Namespace) -> int:
     return 0 if found["acknowledged"] == found["expected_acks"] and not found["errors"] else 1
 
 
-def _leave(admin: Admin, args: argparse.Namespace) -> int:
+def _leave(admin: Admin, args: argparse.Namespace) -> None:
     sent = admin.post("/cluster/leave", bodies.Left).sent
     text.print_result(args.json, sent, lambda: "left the cluster; the agent keeps serving traffic")
-    return 0
 
 
-def _remove(admin: Admin, args: argparse.Namespace) -> int:
+def _remove(admin: Admin, args: argparse.Namespace) -> None:
     found, sent = admin.post("/cluster/remove", bodies.Removed, {"member": args.member})
     text.print_result(args.json, sent, lambda: f"{plain(found['member'])} has left")
-    return 0
 
 
-def _ping(admin: Admin, args: argparse.Namespace) -> int:
+def _ping(admin: Admin, args: argparse.Namespace) -> None:
     for _ in range(max(args.count, 1)):
         found, sent = admin.post("/cluster/ping", bodies.Ping, {"member": args.member})
         line = f"{plain(found['member'])}: {found['rtt_ms']:g} ms"
         text.print_result(args.json, sent, partial(str, line))
-    return 0
 
 
 def _events(admin: Admin, args: argparse.Namespace) -> int:

@@ -57,7 +57,7 @@ def run(args: argparse.Namespace) -> int:
             from agent.cli.commands.consensus_recover import recover
 
             return recover(args.folder, args.name, sure=args.yes)
-        return int(args.handler(Admin(args.admin), args))
+        return args.handler(Admin(args.admin), args) or 0
     except (AdminError, OSError, ValueError) as error:
         return fail(f"consensus {args.command}", plain(str(error)))
 
@@ -68,18 +68,16 @@ def _status(admin: Admin, args: argparse.Namespace) -> int:
     return 0 if found["ready"] else 1
 
 
-def _members(admin: Admin, args: argparse.Namespace) -> int:
+def _members(admin: Admin, args: argparse.Namespace) -> None:
     rows, sent = admin.get("/consensus/members", list[MemberStatus])
     text.print_result(args.json, sent, lambda: consensus_text.members(rows))
-    return 0
 
 
-def _order(admin: Admin, args: argparse.Namespace) -> int:
+def _order(admin: Admin, args: argparse.Namespace) -> None:
     sent = admin.post(f"/consensus/{args.command}", bodies.MemberChangeAccepted, {"agent": args.agent}).sent
     text.print_result(
         args.json, sent, lambda: f"{args.command} {args.agent}".strip() + ": started; run `pilotfish consensus members` to see progress"
     )
-    return 0
 
 
 def _regions(admin: Admin, args: argparse.Namespace) -> int:
@@ -109,7 +107,6 @@ def _mode(admin: Admin, args: argparse.Namespace) -> int:
     return 0
 
 
-def _snapshot(admin: Admin, args: argparse.Namespace) -> int:
+def _snapshot(admin: Admin, args: argparse.Namespace) -> None:
     found, sent = admin.post("/consensus/snapshot", bodies.SnapshotTaken)
     text.print_result(args.json, sent, lambda: f"a snapshot of everything up to index {found['index']} is on disk")
-    return 0

@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return int(args.handler(coordinator_client.client(args), args))
+        return args.handler(coordinator_client.client(args), args) or 0
     except CoordinatorError as error:
         return fail(f"fleet {args.command}", plain(str(error)))
 
@@ -107,7 +107,7 @@ def _replicas(found: Status) -> RenderableType:
     return Group(table, Text(summary + warning, style="red" if warning or not store["available"] else ""))
 
 
-def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _agents(coordinator: Coordinator, args: argparse.Namespace) -> None:
     rows = list(coordinator.agents())
 
     def render() -> RenderableType:
@@ -126,13 +126,11 @@ def _agents(coordinator: Coordinator, args: argparse.Namespace) -> int:
         return Group(table, Text(plural(len(rows), "agent")))
 
     text.print_result(args.json, [row.sent for row in rows], render)
-    return 0
 
 
-def _show(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _show(coordinator: Coordinator, args: argparse.Namespace) -> None:
     sent = coordinator.get(f"/v1/agents/{quote(args.agent, safe='')}", Agent).sent
     text.print_result(args.json, sent, lambda: Text("\n".join(map(plain, _flatten(sent)))))
-    return 0
 
 
 def _flatten(value: object, path: str = "") -> list[str]:
@@ -142,22 +140,19 @@ def _flatten(value: object, path: str = "") -> list[str]:
     return [f"{path:<36} {json.dumps(value) if isinstance(value, list) else value}"]
 
 
-def _drain(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _drain(coordinator: Coordinator, args: argparse.Namespace) -> None:
     found = [coordinator.post(f"/v1/agents/{quote(name, safe='')}/drain", Ordered) for name in args.agent]
     lines = (f"{plain(row['id'])} is draining and will exit" for row, _ in found)
     text.print_result(args.json, [row.sent for row in found], lambda: "\n".join(lines))
-    return 0
 
 
-def _events(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _events(coordinator: Coordinator, args: argparse.Namespace) -> None:
     for event, sent in coordinator.events(f"/v1/events?recent={args.recent}"):
         line = plain(f"{text.clock(event['at'])} {event['kind']:7} {event['subject']}: {event['text']}")
         print(json.dumps(sent) if args.json else line, flush=True)
-    return 0
 
 
-def _resign(coordinator: Coordinator, args: argparse.Namespace) -> int:
+def _resign(coordinator: Coordinator, args: argparse.Namespace) -> None:
     found, sent = coordinator.post("/v1/leader/resign", Resigned)
     message = f"{plain(found['resigned'])} resigned; run `pilotfish fleet status` to see the new leader"
     text.print_result(args.json, sent, lambda: message)
-    return 0

@@ -1,6 +1,7 @@
 """`pilotfish insights`: incidents, predicted failures, recoveries, advice, the service map and learned models."""
 
 import argparse
+import json
 from collections.abc import Callable, Iterable
 from textwrap import indent
 from typing import Final
@@ -45,7 +46,7 @@ def run(args: argparse.Namespace) -> int:
         return fail("insights", plain(str(error)))
     chosen = [topic for topic in TOPICS if topic in topics and args.topic in (None, topic)]
     if args.json:
-        text.print_result(as_json=True, value={topic: sent[topic] for topic in chosen}, render=str)
+        print(json.dumps({topic: sent[topic] for topic in chosen}, indent=2))
         return 0
     for topic in chosen:
         has_rows = bool(sent[topic])

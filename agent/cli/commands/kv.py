@@ -14,9 +14,8 @@ from pilotfish.sync_kv import Kv
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     commands = Subcommands(parser, "COMMAND")
     commands.common.add_argument("--api", help="the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)")
-    commands.common.add_argument(
-        "--scope", choices=("local", "global"), default="local", help="this region's keys, or those of all regions"
-    )
+    scopes = ("local", "global")
+    commands.common.add_argument("--scope", choices=scopes, default="local", help="this region's keys, or those of all regions")
     get = commands.add("get", _get, "write a key's value to standard output; exit 1 if it does not exist")
     put = commands.add("put", _put, "set a key")
     delete = commands.add("delete", _delete, "delete a key; exit 1 if it did not exist")
@@ -32,10 +31,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     try:
         with Sidecar(args.api, scope=args.scope) as sidecar:
-            args.handler(sidecar.kv, args)
+            return args.handler(sidecar.kv, args) or 0
     except (SidecarError, OSError, ValueError) as error:
         return fail(f"kv {args.command}", plain(str(error)))
-    return 0
 
 
 def _get(kv: Kv, args: argparse.Namespace) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import yaml
 
 from agent.cli.messages import fail
+from agent.cli.monitoring.budget import parse_objectives
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
-from agent.cli.monitoring.objectives import parse_objectives
 from agent.cli.monitoring.rules import rules, runbook
 
 

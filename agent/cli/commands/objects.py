@@ -54,7 +54,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        return int(args.handler(Admin(str(find_api(args.api))), args))
+        return args.handler(Admin(str(find_api(args.api))), args) or 0
     except (AdminError, OSError, ValueError) as error:
         return fail(f"objects {args.command}", plain(str(error)))
 
@@ -84,10 +84,9 @@ def _object_path(args: argparse.Namespace) -> str:
     return f"/v1/objects/{quote(args.namespace, safe='')}/{quote(os.fsencode(args.key), safe='')}"
 
 
-def _status(api: Admin, args: argparse.Namespace) -> int:
+def _status(api: Admin, args: argparse.Namespace) -> None:
     found, sent = _call(api, "GET", "/v1/objects", Objects)
     text.print_result(args.json, sent, lambda: _table(found))
-    return 0
 
 
 def _titled_table(title: str, left: tuple[str, ...], right: tuple[str, ...]) -> Table:
@@ -111,10 +110,9 @@ def _table(found: Objects) -> Table:
     return table
 
 
-def _hot(api: Admin, args: argparse.Namespace) -> int:
+def _hot(api: Admin, args: argparse.Namespace) -> None:
     found, sent = _call(api, "GET", f"/v1/hot?limit={args.limit}", HotListing)
     text.print_result(args.json, sent, lambda: _hot_table(found))
-    return 0
 
 
 def _hot_table(found: HotListing) -> Table:
@@ -126,35 +124,33 @@ def _hot_table(found: HotListing) -> Table:
     return table
 
 
-def _get(api: Admin, args: argparse.Namespace) -> int:
+def _get(api: Admin, args: argparse.Namespace) -> None:
     response, payload = _ask(api, "GET", _object_path(args))
     names = ("Pilotfish-Cache", "Age", "Content-Type", "Pilotfish-Version")
     print(", ".join(f"{name.removeprefix('Pilotfish-').lower()} {response.headers.get(name, '?')}" for name in names), file=sys.stderr)
     sys.stdout.buffer.write(payload + (b"\n" if sys.stdout.isatty() else b""))
     sys.stdout.buffer.flush()
-    return 0
 
 
-def _put(api: Admin, args: argparse.Namespace) -> int:
+def _put(api: Admin, args: argparse.Namespace) -> None:
     value = read_value(args.value)
     _check_namespace(api, args)
     query = urlencode({name: value for name, value in (("ttl", args.ttl), ("tags", args.tags)) if value})
     path = f"{_object_path(args)}{'?' + query if query else ''}"
-    return _print_write_result(args, *_call(api, "PUT", path, ObjectWritten, value, {"Content-Type": args.content_type}))
+    _print_write_result(args, *_call(api, "PUT", path, ObjectWritten, value, {"Content-Type": args.content_type}))
 
 
-def _delete(api: Admin, args: argparse.Namespace) -> int:
+def _delete(api: Admin, args: argparse.Namespace) -> None:
     if _check_namespace(api, args) and _is_missing(api, args):
         warn("objects delete", f"found no object {args.key!r} in {args.namespace!r}")
-    return _print_write_result(args, *_call(api, "DELETE", _object_path(args), ObjectWritten))
+    _print_write_result(args, *_call(api, "DELETE", _object_path(args), ObjectWritten))
 
 
-def _print_write_result(args: argparse.Namespace, found: ObjectWritten, sent: object) -> int:
+def _print_write_result(args: argparse.Namespace, found: ObjectWritten, sent: object) -> None:
     line = f"{found['version']} in {', '.join(found['stored']) or 'no layer'}"
     if "degraded" in found:
         line += f"; NOT YET in {found['degraded']}"
     print(json.dumps(sent) if args.json else line)
-    return 0
 
 
 def _check_namespace(api: Admin, args: argparse.Namespace) -> bool:

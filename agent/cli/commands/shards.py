@@ -57,10 +57,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     try:
-        args.handler(coordinator_client.client(args), args)
+        return args.handler(coordinator_client.client(args), args) or 0
     except CoordinatorError as error:
         return fail(f"shards {args.command}", plain(str(error)))
-    return 0
 
 
 def _path(args: argparse.Namespace, rest: str = "") -> str:

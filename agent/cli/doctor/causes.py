@@ -20,6 +20,11 @@ HIT_RATIO_LOW: Final = 0.5
 SKEW_S: Final = 0.5
 RPC_SKEW_MAX_S: Final = 30.0
 """Members reject each other's requests beyond this clock skew."""
+_PROBE_ADVICE: Final = {
+    "": "check the endpoint's log",
+    "connected": "it accepts connections: check its log and the health check path",
+    "no answer": "the connection timed out: check firewalls and that the host is up",
+}
 
 
 def findings(found: Found) -> list[Finding]:
@@ -151,15 +156,7 @@ def _endpoints(found: Found) -> Iterator[Finding]:
                 state = f"is behind a breaker that is {row['breaker']}"
             elif row["ejected_for_s"] > 0:
                 state = f"is ejected for {row['ejected_for_s']:.0f} s"
-            advice = {
-                "connected": "it accepts connections: check its log and the health check path",
-                "no answer": "the connection timed out: check firewalls and that the host is up",
-            }.get(
-                probe_result,
-                f"connection test: {probe_result}. Check that it is running and the port is correct"
-                if probe_result
-                else "check the endpoint's log",
-            )
+            advice = _PROBE_ADVICE.get(probe_result, f"connection test: {probe_result}. Check that it is running and the port is correct")
             severe = all(not one["usable"] or not one["healthy"] for one in rows)
             yield Finding(severe, f"{cluster['name']}: {row['address']} {state}", advice)
 
@@ -274,15 +271,11 @@ def _cluster(found: Found) -> Iterator[Finding]:
     members = found.members
     unreachable = [row["name"] for row in members if row["state"] in ("suspect", "dead")]
     if unreachable:
-        severe = len(unreachable) >= len(members) - 1
         problem_text = f"{len(unreachable)} of {len(members)} members are unreachable: {', '.join(unreachable[:5])}"
-        yield Finding(
-            severe,
-            problem_text,
-            "check that they are running and that UDP is allowed in both directions on the cluster port"
-            if severe
-            else "`pilotfish cluster health`",
-        )
+        if len(unreachable) >= len(members) - 1:
+            yield failure(problem_text, "check that they are running and that UDP is allowed in both directions on the cluster port")
+        else:
+            yield warning(problem_text, "`pilotfish cluster health`")
     peers = found.shared_cache["peers"] if found.shared_cache else {}
     disconnected = [f"{name} at {peer['address']}" for name, peer in peers.items() if not peer["connected"]]
     if disconnected and len(peers) <= LINKS_MAX:  # larger fleets connect on demand

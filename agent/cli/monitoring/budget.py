@@ -1,14 +1,19 @@
 """Service level objectives and multi-window burn rates (Google SRE Workbook, "Alerting on SLOs")."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
+
+from agent.proxy.telemetry.counters import LATENCY_BOUNDS_S
 
 WORKLOAD: Final = "job, namespace, workload"
 """The labels that tell applications apart. The agent sets `workload`, and Prometheus the others."""
 SERVICE: Final = f"{WORKLOAD}, service"
 """One workload's inbound requests, or its calls to one service."""
 AGENTS: Final = 'job=~".*pilotfish.*"'
+LATENCY_SHARE: Final = "99%"
+BOUNDS_S: Final = {f"{bound:g}s" if bound >= 1 else f"{bound * 1000:g}ms": bound for bound in LATENCY_BOUNDS_S if bound >= 0.001}
+"""The latencies that the histogram can decide exactly, by their spelling."""
 
 
 class LatencyObjective(NamedTuple):
@@ -71,3 +76,31 @@ def latency_burn_rate(burn: Burn) -> str:
     """Return the PromQL expression of a latency alert."""
     slow = f"pilotfish:slow:ratio_{burn.long} * pilotfish:requests:increase_{burn.long}"
     return f"{_burning(burn, 'pilotfish:slow:ratio', 'pilotfish:latency:objective')} and {slow} >= {FAILURES_MIN}"
+
+
+def parse_objectives(availabilities: Sequence[str], latencies: Sequence[str]) -> Objective:
+    """Parse `[SERVICE=]SHARE` and `SERVICE=DURATION[@SHARE]`. Raises ValueError."""
+    shares = {}
+    for text in availabilities:
+        service, _, share = text.rpartition("=")
+        shares[service] = _share("--objective", share)
+    default = shares.pop("", Objective().good)
+    return Objective(default, shares, dict(map(_latency, latencies)))
+
+
+def _latency(text: str) -> tuple[str, LatencyObjective]:
+    service, _, target = text.rpartition("=")
+    duration, _, share = target.partition("@")
+    if not service or duration not in BOUNDS_S:
+        raise ValueError(f"--latency: found {text!r}, expected SERVICE=DURATION with one of {', '.join(BOUNDS_S)}")
+    return service, LatencyObjective(BOUNDS_S[duration], _share("--latency", share or LATENCY_SHARE))
+
+
+def _share(option: str, text: str) -> float:
+    try:
+        share = float(text.rstrip("% ")) / (100.0 if "%" in text else 1.0)
+    except ValueError:
+        share = 0.0
+    if not 0.5 <= share < 1.0:
+        raise ValueError(f"{option}: found {text!r}, expected 50% or more, and less than 100%")
+    return share

@@ -154,10 +154,9 @@ def _alert(alert: Alert, runbooks: str, faster: float) -> dict[str, Any]:
         "description": " ".join([alert.means, *alert.do]),
         "runbook_url": f"{runbooks or RUNBOOK}#{alert.name.lower()}",
     }
-    expr = timed(alert.expr, faster)
     return {
         "alert": alert.name,
-        "expr": expr,
+        "expr": timed(alert.expr, faster),
         "for": timed(alert.held, faster),
         "labels": {"severity": alert.severity},
         "annotations": annotations,

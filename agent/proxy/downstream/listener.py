@@ -99,12 +99,11 @@ class Listener:
     async def open(self, loop: asyncio.AbstractEventLoop) -> None:
         """Bind and listen. Raises `ListenError` naming the address."""
         start_batching(loop)
+        factory: Any = self._protocol
         try:
             if self.port == 0 and self.host.startswith("/"):
-                factory: Any = self._protocol
-                self._server = await loop.create_unix_server(
-                    factory, sock=UnixSocket(self.host, self._backlog).socket, backlog=self._backlog
-                )
+                sock = UnixSocket(self.host, self._backlog).socket
+                self._server = await loop.create_unix_server(factory, sock=sock, backlog=self._backlog)
                 return
             family = socket.AF_INET6 if ":" in self.host else socket.AF_INET
             sock = socket.socket(family, socket.SOCK_STREAM)
@@ -115,7 +114,6 @@ class Listener:
             sock.bind((self.host, self.port))
             sock.setblocking(False)  # noqa: FBT003
             self._duplicate = sock.dup()
-            factory = self._protocol
             self._server = await loop.create_server(factory, sock=sock, backlog=self._backlog)
             self.port = sock.getsockname()[1]
             self.listener_context.throttles.append(self._throttle)

@@ -154,11 +154,10 @@ class Exporter:
                 status, requested_delay_s, response = await self._post(body)
                 if 200 <= status < 300:
                     return self._on_accepted(response)
+                self._report_error(f"answered {status}")
                 if status not in AGAIN:
                     self.exports["refused"] += 1
-                    self._report_error(f"answered {status}")
                     return None
-                self._report_error(f"answered {status}")
             except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
                 self._report_error(str(error) or type(error).__name__)
             self.exports["again"] += 1

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable
+from itertools import batched
 from typing import Annotated, Final
 
 import msgspec
@@ -84,7 +85,7 @@ class HotList:
 
     async def fetch(self, service: str, bytes_left: int, on_loaded: Callable[[int], None]) -> bool:
         """Cache the listed responses, calling `on_loaded` with each size. Returns False if they exceed `bytes_left`. Raises TierError."""
-        for batch in _batches(await self._list(service)):
+        for batch in batched(await self._list(service), BATCH, strict=False):
             records = await self._records([Key(space_of(service), key) for key in batch])
             copies = [opened for opened in [self._decode(record, service) for record in records] if opened is not None]
             purged = await asyncio.gather(*(self._is_purged(self._tier, copy, version) for copy, version, _ in copies))
@@ -128,7 +129,3 @@ class HotList:
         if not isinstance(found, Copy) or not self._copies.adopt(found, found.entry.key, service, None):
             return None
         return found, version, len(data)
-
-
-def _batches(keys: list[bytes]) -> list[list[bytes]]:
-    return [keys[at : at + BATCH] for at in range(0, len(keys), BATCH)]

@@ -41,7 +41,7 @@ WAIT_S_MAX: Final = 30.0
 class Ticket:
     """The resources that an upstream fill must settle: leases from the key's owner and the tier, and a fill limiter slot."""
 
-    __slots__ = ("capped", "key", "leased", "remote_cache", "service", "tier_lease")
+    __slots__ = ("key", "leased", "limiter", "remote_cache", "service", "tier_lease")
 
     def __init__(self, remote_cache: RemoteCache, service: str, key: bytes) -> None:
         self.remote_cache = remote_cache
@@ -49,15 +49,24 @@ class Ticket:
         self.key = key
         self.leased: Outcome | None = None
         self.tier_lease: TierLease | None = None
-        self.capped = False
+        self.limiter: FillLimiter | None = None
 
     @property
     def holds_lease(self) -> bool:
-        return self.leased is not None or self.tier_lease is not None or self.capped
+        return self.leased is not None or self.tier_lease is not None or self.limiter is not None
 
     def lost(self, unshared: bool) -> None:
-        """Release the leases without sharing a response."""
-        self.remote_cache.lost(self, unshared)
+        """Release everything that the ticket still holds, without sharing a response."""
+        peers, remote = self.remote_cache.peers, self.remote_cache.remote
+        leased, self.leased = self.leased, None
+        if leased is not None and peers is not None:
+            peers.release(leased, space_of(self.service), self.key, unshared=unshared)
+        lease, self.tier_lease = self.tier_lease, None
+        if lease is not None and remote is not None:
+            remote.release(self.service, lease)
+        limiter, self.limiter = self.limiter, None
+        if limiter is not None:
+            limiter.leave()
 
 
 class Search:
@@ -120,7 +129,7 @@ class Search:
     async def _holder(self) -> tuple[bytes, ...]:
         """Before going upstream, try a peer that advertises the key as hot."""
         peers = self._remote_cache.peers
-        holder = self._remote_cache.holder(self._space, self._fill.key)
+        holder = next(iter(self._remote_cache.holders(self._fill.key)), "")
         if peers is None or not holder:
             return ()
         outcome = await peers.lookup(holder, self._space, self._key)
@@ -179,8 +188,7 @@ class PeerResponseStore:
         self._pages = HotPages(self._hot_keys, self._read_fresh)
 
     def owner_key(self, key: bytes) -> bytes:
-        primary, nul, _ = key.partition(b"\0")
-        return primary if nul else key
+        return key.partition(b"\0")[0]
 
     def lookup(self, key: bytes) -> bytes | None:
         store = self._copies.path.store
@@ -299,7 +307,7 @@ class RemoteCache:
         self.is_url_owner: Callable[[str, bytes], bool] = lambda service, name: True
         """Returns whether this agent is among those of its region that write another agent's purge of a URL to the tiers."""
         self._log = log
-        self._holders = holders
+        self.holders = holders
         self._limiters: dict[str, FillLimiter] = {}
         self._searches = TaskSet()
 
@@ -315,11 +323,6 @@ class RemoteCache:
     def peer_stores(self) -> dict[str, PeerResponseStore]:
         """Return the stores that this agent serves to peers, by key space."""
         return {space_of(name): PeerResponseStore(self.copies, name) for name in self.services()}
-
-    def holder(self, space: str, key: bytes) -> str:
-        """Return a peer that probably has the key, or an empty string."""
-        found = self._holders(key)
-        return found[0] if found else ""
 
     async def stop(self) -> None:
         await self._searches.stop()
@@ -374,7 +377,8 @@ class RemoteCache:
         limiter = self._limiters.setdefault(ticket.service, FillLimiter())
         if limiter.in_flight >= policy.tiers_down_max:
             self.stats.cap_waits += 1
-        ticket.capped = await limiter.enter(policy.tiers_down_max, policy.wait_timeout or 30.0)
+        if await limiter.enter(policy.tiers_down_max, policy.wait_timeout or WAIT_S_MAX):
+            ticket.limiter = limiter
 
     def kept(self, entry: Entry, ticket: FillLease | None) -> None:
         """Share a response that a fill has stored."""
@@ -382,7 +386,7 @@ class RemoteCache:
         data = self.copies.write(entry)
         if data is None:
             if ticket is not None:
-                self.lost(ticket, unshared=True)
+                ticket.lost(unshared=True)
             return
         space = space_of(entry.service)
         key = entry.key + b"\0" + entry.variant if entry.vary else entry.key
@@ -394,23 +398,11 @@ class RemoteCache:
                 leased, ticket.leased = ticket.leased, None
                 peers.offer(leased, space, ticket.key, data)
                 peers = None
-            self.lost(ticket, unshared=False)
+            ticket.lost(unshared=False)
         if peers is not None:
             peers.offer_to_owner(space, key, data)
         if self.remote is not None:
             self.remote.store(entry, data, lease)
-
-    def lost(self, ticket: Ticket, unshared: bool) -> None:
-        """Release everything that the ticket still holds."""
-        leased, ticket.leased = ticket.leased, None
-        if leased is not None and self.peers is not None:
-            self.peers.release(leased, space_of(ticket.service), ticket.key, unshared=unshared)
-        lease, ticket.tier_lease = ticket.tier_lease, None
-        if lease is not None and self.remote is not None:
-            self.remote.release(ticket.service, lease)
-        if ticket.capped:
-            ticket.capped = False
-            self._limiters[ticket.service].leave()
 
     def on_purge(self, kind: str, names: list[bytes], heard: bool) -> None:
         """Write a purge of these names to the tiers. `heard` means that it came from another agent."""

@@ -79,7 +79,9 @@ class Acceptor:
     each step, `_expect` names the handler of the next input, and what to do if none comes.
     """
 
-    def __init__(self, layer: ConnectionLayer, listener_context: ListenerContext, destination: tuple[str, int] | None = None) -> None:
+    def __init__(
+        self, layer: ConnectionLayer, listener_context: ListenerContext, destination: tuple[str, int] | None = None, caller: str = ""
+    ) -> None:
         self.layer = layer
         self.listener_context = listener_context
         self.path = listener_context.path
@@ -91,7 +93,7 @@ class Acceptor:
         self._destination = destination
         self._arrival = listener_context, destination
         """The listener and destination before `_accept_inbound` refines them."""
-        self._caller = ""
+        self._caller = caller
         """The verified identity, if this is a stream of a multiplexed connection."""
         self._service = listener_context.service
         self._detects = True
@@ -347,7 +349,8 @@ class Acceptor:
     def _multiplex(self, tls: TlsTransport, caller: str) -> None:
         self._release()
         listener_context, destination = self._arrival
-        accept = partial(_stream_acceptor, self.layer, listener_context, destination, caller)
+        # Each stream passes the same checks as a connection, under the configuration of its time.
+        accept = partial(Acceptor, self.layer, listener_context, destination, caller)
         ServerMux(listener_context, tls, accept, destination or tls.get_extra_info("sockname"), caller)
 
     def _is_authorized(self) -> bool:
@@ -562,15 +565,6 @@ class Acceptor:
             self._drop_relay()
         elif server is not None and server.early:
             self._serve_tcp()
-
-
-def _stream_acceptor(
-    layer: ConnectionLayer, listener_context: ListenerContext, destination: tuple[str, int] | None, caller: str
-) -> Acceptor:
-    """Each stream passes the same checks as a connection, under the configuration of its time."""
-    acceptor = Acceptor(layer, listener_context, destination)
-    acceptor._caller = caller
-    return acceptor
 
 
 def _addresses(transport: asyncio.BaseTransport, source: str, destination: str) -> tuple[object, object]:

@@ -31,11 +31,8 @@ async def probe(endpoint: Endpoint | EndpointSpec, check: HealthCheck, http2: bo
                 if not check.path:
                     return True
                 host = check.host or dialer.host or endpoint.address
-                writer.write(
-                    f"GET {check.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: pilotfish-health\r\nConnection: close\r\n\r\n".encode(
-                        "latin-1"
-                    )
-                )
+                request = f"GET {check.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: pilotfish-health\r\nConnection: close\r\n\r\n"
+                writer.write(request.encode("latin-1"))
                 line = await reader.readline()
                 words = line.split(b" ", 2)
                 return len(words) >= 2 and words[1][:1] == b"2"

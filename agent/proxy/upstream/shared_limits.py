@@ -1,8 +1,8 @@
 """Token buckets in Redis, for limits that hold across agents."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
 from agent.cache.redis.interfaces import TierError
 from agent.cache.redis.scripts import NOW, Script, wall_ms
@@ -83,17 +83,14 @@ class RedisLimits:
         async def reserve_and_report() -> None:
             done(await self._run(limiter, key, tokens, hold, reserving=True))
 
-        self._spawn(reserve_and_report())
+        self._tasks.start(reserve_and_report())
 
     def charge(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold) -> None:
-        self._spawn(self._run(limiter, key, tokens, hold, reserving=False))
+        self._tasks.start(self._run(limiter, key, tokens, hold, reserving=False))
 
     async def flush(self) -> None:
         """Wait for the charges in flight."""
         await self._tasks.wait()
-
-    def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
-        self._tasks.start(work)
 
     async def _run(self, limiter: Limiter, key: bytes, tokens: int, hold: Hold, reserving: bool) -> float | None:
         digest = blake2b(key, digest_size=16).hexdigest()  # the key may be a credential

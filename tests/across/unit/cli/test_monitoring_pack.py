@@ -13,9 +13,8 @@ import yaml
 
 from agent.app.reference import CATALOGUE
 from agent.cli.monitoring.alerts import chapters
-from agent.cli.monitoring.budget import LatencyObjective, Objective
+from agent.cli.monitoring.budget import LatencyObjective, Objective, parse_objectives
 from agent.cli.monitoring.dashboards import DASHBOARDS, model
-from agent.cli.monitoring.objectives import parse_objectives
 from agent.cli.monitoring.rules import RECORDED, rules, timed
 from agent.framework.metrics import COUNTER, HISTOGRAM, INFO
 

@@ -4,7 +4,7 @@ import pytest
 import yaml
 
 from agent.app.settings import parse
-from agent.cli.monitoring.objectives import BOUNDS_S
+from agent.cli.monitoring.budget import BOUNDS_S
 from tests.harness.kubernetes.chart import helm, rendered
 
 
