@@ -1,6 +1,7 @@
 """The metrics that every agent has. Features declare their own."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import batched
 from time import monotonic, perf_counter, time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -252,13 +253,13 @@ def collect(families: Families, agent: AgentContext, *, all_endpoints: bool) -> 
         _LISTENER.collect(families, listener, listener.name)
     for row in agent.plugins.snapshot():
         _PLUGIN.collect(families, row, row["name"])
-    for services in _batches([*path.counters.values(), path.none], HISTOGRAMS_BATCH):
+    for services in batched([*path.counters.values(), path.none], HISTOGRAMS_BATCH, strict=False):
         _collect_services(families, agent, services)
         yield
-    for callers in _batches(list(path.inbound.callers.values()), BATCH // 4):
+    for callers in batched(list(path.inbound.callers.values()), BATCH // 4, strict=False):
         _CALLER.collect_many(families, callers, [_caller_labels(caller) for caller in callers])
         yield
-    for clusters in _batches(list(path.clusters.values()), BATCH // 4):
+    for clusters in batched(list(path.clusters.values()), BATCH // 4, strict=False):
         _CLUSTER.collect_many(families, clusters, [(cluster.name,) for cluster in clusters])
         _BREAKER.collect_many(families, [cluster.breaker for cluster in clusters], [(cluster.name, "") for cluster in clusters])
         yield from _collect_endpoints(families, [one for one in clusters if all_endpoints or len(one.endpoints) <= ENDPOINTS_MAX])
@@ -281,15 +282,11 @@ def _collect_services(families: Families, agent: AgentContext, services: Sequenc
 def _collect_endpoints(families: Families, clusters: Sequence[Cluster]) -> Iterator[None]:
     endpoints = [endpoint for cluster in clusters for endpoint in cluster.endpoints]
     names = [cluster.name for cluster in clusters for _ in cluster.endpoints]
-    for batch, services in zip(_batches(endpoints, BATCH), _batches(names, BATCH), strict=True):
+    for batch, services in zip(batched(endpoints, BATCH, strict=False), batched(names, BATCH, strict=False), strict=True):
         labels = [(service, endpoint.address) for service, endpoint in zip(services, batch, strict=True)]
         _ENDPOINT.collect_many(families, batch, labels)
         _BREAKER.collect_many(families, [endpoint.breaker for endpoint in batch], labels)
         yield
-
-
-def _batches[Item](items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
-    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def definitions(specs: Iterable[FeatureSpec]) -> MetricDefinitions:

@@ -1,6 +1,6 @@
 """Dashboards for Grafana, each a few rows of panels."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
@@ -30,7 +30,7 @@ class Dashboard:
 
     name: str
     title: str
-    rows: tuple[tuple[str, tuple[Panel, ...]], ...]
+    rows: Mapping[str, Sequence[Panel]]
     pick: tuple[str, str] = (f"{REQUESTS}_count", "service")
 
 
@@ -71,276 +71,195 @@ def _legend(by: str) -> str:
     return " ".join("{{" + label + "}}" for label in by.split(", "))
 
 
-def _percentiles(title: str, metric: str) -> Panel:
-    buckets = rate(f"{metric}_bucket", f"le, {_OWNER}, service", _SERVICE)
-    queries = [(f"histogram_quantile({share}, {buckets})", f"{_SERVICE_LEGEND} p{share * 100:g}") for share in (0.5, 0.99)]
+def _percentiles(title: str, metric: str, *more_labels: str) -> Panel:
+    """The median and p99 for each service and value of the further labels."""
+    by = ", ".join(("service", *more_labels))
+    buckets = rate(f"{metric}_bucket", f"le, {_OWNER}, {by}", _SERVICE)
+    queries = [(f"histogram_quantile({share}, {buckets})", f"{_OWNER_LEGEND} {_legend(by)} p{share * 100:g}") for share in (0.5, 0.99)]
     return Panel(title, tuple(queries), "s")
+
+
+def _p99(title: str, metric: str, by: str, labels: str = "") -> Panel:
+    buckets = rate(f"{metric}_bucket", f"{by}, le", labels)
+    return line(title, f"histogram_quantile(0.99, {buckets})", _legend(by), "s")
 
 
 FLEET: Final = Dashboard(
     "fleet",
     "Pilotfish: fleet",
-    (
-        (
-            "Overview",
-            (
-                stat("Agents up", 'sum(up{job=~".*pilotfish.*"})'),
-                stat("Egress request rate", f'sum(rate({REQUESTS}_count{{{_WORKLOAD},service!~"{_INBOUND}"}}[$__rate_interval]))', "reqps"),
-                stat("Highest error ratio", f"max(pilotfish:errors:ratio_5m{{{_SERVICE}}})", "percentunit"),
-                stat(
-                    "Served from cache",
-                    f'sum(rate({REQUESTS}_count{{{_SERVICE},outcome=~"hit|stale|revalidated|shared"}}[$__rate_interval])) '
-                    f"/ sum(rate({REQUESTS}_count{{{_SERVICE}}}[$__rate_interval]))",
-                    "percentunit",
-                ),
-                stat(
-                    "Error budget left (30 days)",
-                    f"min(1 - (1 - pilotfish:availability:ratio_30d{{{_SERVICE}}}) / (1 - pilotfish:availability:objective))",
-                    "percentunit",
-                ),
-                stat("Coordinator has a leader", "max(pilotfish_coordinator_has_leader)"),
+    {
+        "Overview": (
+            stat("Agents up", 'sum(up{job=~".*pilotfish.*"})'),
+            stat("Egress request rate", f'sum(rate({REQUESTS}_count{{{_WORKLOAD},service!~"{_INBOUND}"}}[$__rate_interval]))', "reqps"),
+            stat("Highest error ratio", f"max(pilotfish:errors:ratio_5m{{{_SERVICE}}})", "percentunit"),
+            stat(
+                "Served from cache",
+                f'sum(rate({REQUESTS}_count{{{_SERVICE},outcome=~"hit|stale|revalidated|shared"}}[$__rate_interval])) '
+                f"/ sum(rate({REQUESTS}_count{{{_SERVICE}}}[$__rate_interval]))",
+                "percentunit",
             ),
-        ),
-        (
-            "Traffic",
-            (
-                _by_workload("Requests by service", f"{REQUESTS}_count", "service", "reqps"),
-                line("Error ratio", f"pilotfish:errors:ratio_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
-                line("p99 to the first byte", f"pilotfish:latency:p99_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "s"),
+            stat(
+                "Error budget left (30 days)",
+                f"min(1 - (1 - pilotfish:availability:ratio_30d{{{_SERVICE}}}) / (1 - pilotfish:availability:objective))",
+                "percentunit",
             ),
+            stat("Coordinator has a leader", "max(pilotfish_coordinator_has_leader)"),
         ),
-        (
-            "Agents",
-            (
-                line("Event loop lag", f"pilotfish_loop_lag_seconds{{{_WORKLOAD}}}", "{{instance}}", "s", "It delays every request"),
-                line("Members", "avg by (state) (pilotfish_cluster_members)", "{{state}}"),
-                line("Client connections", f"sum by (instance) (pilotfish_connections{{{_WORKLOAD}}})", "{{instance}}"),
-            ),
+        "Traffic": (
+            _by_workload("Requests by service", f"{REQUESTS}_count", "service", "reqps"),
+            line("Error ratio", f"pilotfish:errors:ratio_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
+            line("p99 to the first byte", f"pilotfish:latency:p99_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "s"),
         ),
-    ),
+        "Agents": (
+            line("Event loop lag", f"pilotfish_loop_lag_seconds{{{_WORKLOAD}}}", "{{instance}}", "s", "It delays every request"),
+            line("Members", "avg by (state) (pilotfish_cluster_members)", "{{state}}"),
+            line("Client connections", f"sum by (instance) (pilotfish_connections{{{_WORKLOAD}}})", "{{instance}}"),
+        ),
+    },
 )
 SERVICES: Final = Dashboard(
     "services",
     "Pilotfish: services",
-    (
-        (
-            "Requests",
-            (
-                _by_workload("By outcome", f"{REQUESTS}_count", "service, outcome", "reqps"),
-                _by_workload("By code", f"{REQUESTS}_count", "service, code", "reqps"),
-                _percentiles("Time to the first byte", "pilotfish_first_byte_seconds"),
-                _percentiles("Duration", REQUESTS),
+    {
+        "Requests": (
+            _by_workload("By outcome", f"{REQUESTS}_count", "service, outcome", "reqps"),
+            _by_workload("By code", f"{REQUESTS}_count", "service, code", "reqps"),
+            _percentiles("Time to the first byte", "pilotfish_first_byte_seconds"),
+            _percentiles("Duration", REQUESTS),
+        ),
+        "Error budget": (
+            Panel(
+                "Error ratio",
+                tuple(
+                    (f"pilotfish:errors:ratio_{window}{{{_SERVICE}}}", f"{_SERVICE_LEGEND} {window}") for window in ("5m", "1h", "6h", "3d")
+                ),
+                "percentunit",
+            ),
+            _by_workload("Failures", "pilotfish_requests_failed_total", "service, reason", "reqps"),
+            line("Availability (30 days)", f"pilotfish:availability:ratio_30d{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
+            _by_workload(
+                "Agent-generated responses",
+                "pilotfish_local_responses_total",
+                "service, flag",
+                "reqps",
+                "Reasons: docs/operations/troubleshooting.md",
             ),
         ),
-        (
-            "Error budget",
-            (
-                Panel(
-                    "Error ratio",
-                    tuple(
-                        (f"pilotfish:errors:ratio_{window}{{{_SERVICE}}}", f"{_SERVICE_LEGEND} {window}")
-                        for window in ("5m", "1h", "6h", "3d")
-                    ),
-                    "percentunit",
-                ),
-                _by_workload("Failures", "pilotfish_requests_failed_total", "service, reason", "reqps"),
-                line("Availability (30 days)", f"pilotfish:availability:ratio_30d{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
-                _by_workload(
-                    "Agent-generated responses",
-                    "pilotfish_local_responses_total",
-                    "service, flag",
-                    "reqps",
-                    "Reasons: docs/operations/troubleshooting.md",
-                ),
-            ),
+        "Callers": (
+            _by_workload("Inbound requests", "pilotfish_inbound_requests_total", "port, caller, result", "reqps", labels=_WORKLOAD),
+            _by_workload("Other connections", "pilotfish_inbound_connections_total", "port, caller, result", "ops", labels=_WORKLOAD),
         ),
-        (
-            "Callers",
-            (
-                _by_workload("Inbound requests", "pilotfish_inbound_requests_total", "port, caller, result", "reqps", labels=_WORKLOAD),
-                _by_workload("Other connections", "pilotfish_inbound_connections_total", "port, caller, result", "ops", labels=_WORKLOAD),
+        "Endpoints": (
+            line(
+                "Available endpoints",
+                f"min by ({_OWNER}, service) (pilotfish_endpoints_available{{{_SERVICE}}})",
+                _SERVICE_LEGEND,
+                about="At the agent that has the fewest",
             ),
-        ),
-        (
-            "Endpoints",
-            (
-                line(
-                    "Available endpoints",
-                    f"min by ({_OWNER}, service) (pilotfish_endpoints_available{{{_SERVICE}}})",
-                    _SERVICE_LEGEND,
-                    about="At the agent that has the fewest",
-                ),
-                line(
-                    "Latency (EWMA)",
-                    f"avg by ({_OWNER}, endpoint) (pilotfish_endpoint_ewma_seconds{{{_SERVICE}}})",
-                    _OWNER_LEGEND + " {{endpoint}}",
-                    "s",
-                ),
-                _by_workload("Failed attempts", "pilotfish_endpoint_failures_total", "endpoint", "reqps"),
+            line(
+                "Latency (EWMA)",
+                f"avg by ({_OWNER}, endpoint) (pilotfish_endpoint_ewma_seconds{{{_SERVICE}}})",
+                _OWNER_LEGEND + " {{endpoint}}",
+                "s",
             ),
+            _by_workload("Failed attempts", "pilotfish_endpoint_failures_total", "endpoint", "reqps"),
         ),
-        (
-            "Resilience",
-            (
-                line(
-                    "Breakers not closed", f"sum by ({_OWNER}, service) (pilotfish_breaker_state{{{_SERVICE}}} > bool 0)", _SERVICE_LEGEND
-                ),
-                _by_workload("Ejections", "pilotfish_endpoint_ejections_total", "endpoint", "ops"),
-                _by_workload("Retries", "pilotfish_retries_total", "service", "ops"),
-                _by_workload("Hedges", "pilotfish_hedges_total", "service", "ops"),
-            ),
+        "Resilience": (
+            line("Breakers not closed", f"sum by ({_OWNER}, service) (pilotfish_breaker_state{{{_SERVICE}}} > bool 0)", _SERVICE_LEGEND),
+            _by_workload("Ejections", "pilotfish_endpoint_ejections_total", "endpoint", "ops"),
+            _by_workload("Retries", "pilotfish_retries_total", "service", "ops"),
+            _by_workload("Hedges", "pilotfish_hedges_total", "service", "ops"),
         ),
-    ),
+    },
 )
 CACHE: Final = Dashboard(
     "cache",
     "Pilotfish: caches",
-    (
-        (
-            "Responses",
-            (
-                line("Hit ratio", f"pilotfish:cache:hit_ratio_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
-                line("Stored bytes", f"sum by ({_OWNER}) (pilotfish_cache_bytes{{{_WORKLOAD}}})", _OWNER_LEGEND, "bytes"),
-                _by_workload("Evictions", "pilotfish_cache_evictions_total", "service", "ops"),
-                _by_workload("Local misses by source", "pilotfish_remote_cache_lookup_seconds_count", "where", "ops", labels=_WORKLOAD),
-            ),
+    {
+        "Responses": (
+            line("Hit ratio", f"pilotfish:cache:hit_ratio_5m{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
+            line("Stored bytes", f"sum by ({_OWNER}) (pilotfish_cache_bytes{{{_WORKLOAD}}})", _OWNER_LEGEND, "bytes"),
+            _by_workload("Evictions", "pilotfish_cache_evictions_total", "service", "ops"),
+            _by_workload("Local misses by source", "pilotfish_remote_cache_lookup_seconds_count", "where", "ops", labels=_WORKLOAD),
         ),
-        (
-            "Objects",
-            (
-                line("Reads by layer", rate("pilotfish_object_reads_total", "layer"), "{{layer}}", "reqps"),
-                line(
-                    "p99 by layer",
-                    f"histogram_quantile(0.99, {rate('pilotfish_object_read_duration_seconds_bucket', 'layer, le')})",
-                    "{{layer}}",
-                    "s",
-                ),
-                line("Bytes by namespace", "sum by (namespace) (pilotfish_object_bytes)", "{{namespace}}", "bytes"),
-                line(
-                    "Invalidation lag p99",
-                    f"histogram_quantile(0.99, {rate('pilotfish_object_invalidation_lag_seconds_bucket', 'way, le')})",
-                    "{{way}}",
-                    "s",
-                ),
-            ),
+        "Objects": (
+            line("Reads by layer", rate("pilotfish_object_reads_total", "layer"), "{{layer}}", "reqps"),
+            _p99("p99 by layer", "pilotfish_object_read_duration_seconds", "layer"),
+            line("Bytes by namespace", "sum by (namespace) (pilotfish_object_bytes)", "{{namespace}}", "bytes"),
+            _p99("Invalidation lag p99", "pilotfish_object_invalidation_lag_seconds", "way"),
         ),
-        (
-            "Hot keys and prefetching",
-            (
-                line("Hot objects", "max(pilotfish_object_hot)", "objects"),
-                line("Prefetches", rate("pilotfish_prefetch_fetches_total", "outcome"), "{{outcome}}", "ops"),
-                line("Collapsed loads", rate("pilotfish_object_waits_total", "instance"), "{{instance}}", "ops"),
-            ),
+        "Hot keys and prefetching": (
+            line("Hot objects", "max(pilotfish_object_hot)", "objects"),
+            line("Prefetches", rate("pilotfish_prefetch_fetches_total", "outcome"), "{{outcome}}", "ops"),
+            line("Collapsed loads", rate("pilotfish_object_waits_total", "instance"), "{{instance}}", "ops"),
         ),
-        (
-            "Redis",
-            (
-                line("Calls", rate("pilotfish_tier_operations_total", "tier, outcome"), "{{tier}} {{outcome}}", "ops"),
-                line("p99", f"histogram_quantile(0.99, {rate('pilotfish_tier_duration_seconds_bucket', 'tier, le')})", "{{tier}}", "s"),
-                _or_zero(
-                    line("Errors", rate("pilotfish_tier_errors_total", "tier, reason"), "{{tier}} {{reason}}", "ops"),
-                    "pilotfish_tier_available",
-                ),
-                line("Queued writes", "sum by (tier) (pilotfish_object_queued)", "{{tier}}"),
+        "Redis": (
+            line("Calls", rate("pilotfish_tier_operations_total", "tier, outcome"), "{{tier}} {{outcome}}", "ops"),
+            _p99("p99", "pilotfish_tier_duration_seconds", "tier"),
+            _or_zero(
+                line("Errors", rate("pilotfish_tier_errors_total", "tier, reason"), "{{tier}} {{reason}}", "ops"),
+                "pilotfish_tier_available",
             ),
+            line("Queued writes", "sum by (tier) (pilotfish_object_queued)", "{{tier}}"),
         ),
-    ),
+    },
 )
 _GROUP: Final = f'{_WORKLOAD},group=~"$group"'
 CONSENSUS: Final = Dashboard(
     "consensus",
     "Pilotfish: consensus and membership",
-    (
-        (
-            "Groups",
-            (
-                line("Has a leader", f"min by (group) (pilotfish_consensus_has_leader{{{_GROUP}}})", "{{group}}"),
-                line(
-                    "Commit p99",
-                    f"histogram_quantile(0.99, {rate('pilotfish_consensus_commit_seconds_bucket', 'group, le', _GROUP)})",
-                    "{{group}}",
-                    "s",
-                ),
-                line(
-                    "fsync p99",
-                    f"histogram_quantile(0.99, {rate('pilotfish_consensus_fsync_seconds_bucket', 'instance, le', _GROUP)})",
-                    "{{instance}}",
-                    "s",
-                ),
-                line("Commands", rate("pilotfish_consensus_proposals_total", "way", _GROUP), "{{way}}", "ops"),
-            ),
+    {
+        "Groups": (
+            line("Has a leader", f"min by (group) (pilotfish_consensus_has_leader{{{_GROUP}}})", "{{group}}"),
+            _p99("Commit p99", "pilotfish_consensus_commit_seconds", "group", _GROUP),
+            _p99("fsync p99", "pilotfish_consensus_fsync_seconds", "instance", _GROUP),
+            line("Commands", rate("pilotfish_consensus_proposals_total", "way", _GROUP), "{{way}}", "ops"),
         ),
-        (
-            "Health",
-            (
-                line("Elections", rate("pilotfish_consensus_elections_total", "instance", _GROUP), "{{instance}}", "ops"),
-                line(
-                    "Unapplied log entries",
-                    f"pilotfish_consensus_commit_index{{{_GROUP}}} - pilotfish_consensus_applied_index",
-                    "{{instance}}",
-                ),
-                line("Log on disk", f"pilotfish_consensus_log_bytes{{{_GROUP}}}", "{{instance}}", "bytes"),
-                line("Keys", "max(pilotfish_state_keys)", "keys"),
+        "Health": (
+            line("Elections", rate("pilotfish_consensus_elections_total", "instance", _GROUP), "{{instance}}", "ops"),
+            line(
+                "Unapplied log entries",
+                f"pilotfish_consensus_commit_index{{{_GROUP}}} - pilotfish_consensus_applied_index",
+                "{{instance}}",
             ),
+            line("Log on disk", f"pilotfish_consensus_log_bytes{{{_GROUP}}}", "{{instance}}", "bytes"),
+            line("Keys", "max(pilotfish_state_keys)", "keys"),
         ),
-        (
-            "Membership",
-            (
-                line("Members", "avg by (state) (pilotfish_cluster_members)", "{{state}}"),
-                line("Gossip", rate("pilotfish_cluster_bytes_total", "direction"), "{{direction}}", "Bps"),
-                line("Suspicions", rate("pilotfish_cluster_suspicions_total", "instance"), "{{instance}}", "ops"),
-            ),
+        "Membership": (
+            line("Members", "avg by (state) (pilotfish_cluster_members)", "{{state}}"),
+            line("Gossip", rate("pilotfish_cluster_bytes_total", "direction"), "{{direction}}", "Bps"),
+            line("Suspicions", rate("pilotfish_cluster_suspicions_total", "instance"), "{{instance}}", "ops"),
         ),
-    ),
+    },
     ("pilotfish_consensus_has_leader", "group"),
 )
 _LEADER: Final = "pilotfish_coordinator_is_leader"
 COORDINATOR: Final = Dashboard(
     "coordinator",
     "Pilotfish: coordinator",
-    (
-        (
-            "Fleet",
-            (
-                line("Agents", "max by (state) (pilotfish_coordinator_agents)", "{{state}}"),
-                line("Leader", _LEADER, "{{instance}}"),
-                line("Agent stream traffic", rate("pilotfish_coordinator_stream_bytes_total", "direction"), "{{direction}}", "Bps"),
-            ),
+    {
+        "Fleet": (
+            line("Agents", "max by (state) (pilotfish_coordinator_agents)", "{{state}}"),
+            line("Leader", _LEADER, "{{instance}}"),
+            line("Agent stream traffic", rate("pilotfish_coordinator_stream_bytes_total", "direction"), "{{direction}}", "Bps"),
         ),
-        (
-            "Failures",
-            (
-                _or_zero(line("Open incidents", "max by (cause) (pilotfish_incidents_open)", "{{cause}}"), _LEADER),
-                line("Time to predicted failure", "pilotfish_predicted_failure_seconds", "{{instance}} {{signal}}", "s"),
-                _or_zero(line("Recoveries", rate("pilotfish_recoveries_total", "phase"), "{{phase}}", "ops"), _LEADER),
-            ),
+        "Failures": (
+            _or_zero(line("Open incidents", "max by (cause) (pilotfish_incidents_open)", "{{cause}}"), _LEADER),
+            line("Time to predicted failure", "pilotfish_predicted_failure_seconds", "{{instance}} {{signal}}", "s"),
+            _or_zero(line("Recoveries", rate("pilotfish_recoveries_total", "phase"), "{{phase}}", "ops"), _LEADER),
         ),
-        (
-            "Decisions",
-            (
-                line("Replicas", 'max by (service, which) (pilotfish_scaling_replicas{service=~"$service"})', "{{service}} {{which}}"),
-                _or_zero(line("Scaling failures", rate("pilotfish_scaling_failures_total", "service"), "{{service}}", "ops"), _LEADER),
-                line("Audit records", rate("pilotfish_coordinator_audit_records_total", "instance"), "{{instance}}", "ops"),
-            ),
+        "Decisions": (
+            line("Replicas", 'max by (service, which) (pilotfish_scaling_replicas{service=~"$service"})', "{{service}} {{which}}"),
+            _or_zero(line("Scaling failures", rate("pilotfish_scaling_failures_total", "service"), "{{service}}", "ops"), _LEADER),
+            line("Audit records", rate("pilotfish_coordinator_audit_records_total", "instance"), "{{instance}}", "ops"),
         ),
-        (
-            "API",
-            (
-                line("Responses", rate("pilotfish_coordinator_requests_total", "code"), "{{code}}", "reqps"),
-                line("Refused callers", rate("pilotfish_coordinator_refused_total", "reason"), "{{reason}}", "ops"),
-                _or_zero(line("Component failures", rate("pilotfish_coordinator_faults_total", "part"), "{{part}}", "ops"), _LEADER),
-            ),
+        "API": (
+            line("Responses", rate("pilotfish_coordinator_requests_total", "code"), "{{code}}", "reqps"),
+            line("Refused callers", rate("pilotfish_coordinator_refused_total", "reason"), "{{reason}}", "ops"),
+            _or_zero(line("Component failures", rate("pilotfish_coordinator_faults_total", "part"), "{{part}}", "ops"), _LEADER),
         ),
-    ),
+    },
 )
-
-
-def _quantiles(title: str, metric: str) -> Panel:
-    buckets = rate(f"{metric}_bucket", f"le, {_OWNER}, service, gen_ai_request_model", _SERVICE)
-    legend = _SERVICE_LEGEND + " {{gen_ai_request_model}}"
-    return Panel(
-        title, tuple((f"histogram_quantile({share}, {buckets})", f"{legend} {name}") for share, name in ((0.5, "p50"), (0.99, "p99"))), "s"
-    )
 
 
 def _tokens(kind: str, more: str = "") -> str:
@@ -352,53 +271,41 @@ _REPORTED: Final = ',source="reported"'
 MODELS: Final = Dashboard(
     "models",
     "Pilotfish: model traffic",
-    (
-        (
-            "Latency",
-            (
-                _quantiles("Time to first token", "gen_ai_server_time_to_first_token_seconds"),
-                _quantiles("Time between tokens", "gen_ai_server_time_per_output_token_seconds"),
-                _quantiles("Whole response", _CALLS),
+    {
+        "Latency": (
+            _percentiles("Time to first token", "gen_ai_server_time_to_first_token_seconds", "gen_ai_request_model"),
+            _percentiles("Time between tokens", "gen_ai_server_time_per_output_token_seconds", "gen_ai_request_model"),
+            _percentiles("Whole response", _CALLS, "gen_ai_request_model"),
+        ),
+        "Tokens": (
+            line("Input tokens per second", _tokens("input"), _SERVICE_LEGEND),
+            line("Output tokens per second", _tokens("output"), _SERVICE_LEGEND),
+            line(
+                "Input served from the prompt cache",
+                f"{_tokens('cached', _REPORTED)} / {_tokens('input', _REPORTED)}",
+                _SERVICE_LEGEND,
+                "percentunit",
             ),
         ),
-        (
-            "Tokens",
-            (
-                line("Input tokens per second", _tokens("input"), _SERVICE_LEGEND),
-                line("Output tokens per second", _tokens("output"), _SERVICE_LEGEND),
-                line(
-                    "Input served from the prompt cache",
-                    f"{_tokens('cached', _REPORTED)} / {_tokens('input', _REPORTED)}",
-                    _SERVICE_LEGEND,
-                    "percentunit",
-                ),
+        "Servers": (
+            line(
+                "Running and waiting",
+                f"max by (endpoint, state) (pilotfish_model_server_requests{{{_SERVICE}}})",
+                "{{endpoint}} {{state}}",
+            ),
+            line(
+                "KV cache in use",
+                f"max by (endpoint) (pilotfish_model_server_kv_cache_ratio{{{_SERVICE}}})",
+                "{{endpoint}}",
+                "percentunit",
             ),
         ),
-        (
-            "Servers",
-            (
-                line(
-                    "Running and waiting",
-                    f"max by (endpoint, state) (pilotfish_model_server_requests{{{_SERVICE}}})",
-                    "{{endpoint}} {{state}}",
-                ),
-                line(
-                    "KV cache in use",
-                    f"max by (endpoint) (pilotfish_model_server_kv_cache_ratio{{{_SERVICE}}})",
-                    "{{endpoint}}",
-                    "percentunit",
-                ),
-            ),
+        "Failures": (
+            _by_workload("Errors", f"{_CALLS}_count", "error_type", "reqps", labels=f'{_SERVICE},error_type!=""'),
+            _by_workload("Fallbacks", "pilotfish_model_fallbacks_total", "service, fallback", "reqps"),
+            _or_zero(_by_workload("Prompts not read", "pilotfish_model_unread_requests_total", "reason", "reqps"), f"{_CALLS}_count"),
         ),
-        (
-            "Failures",
-            (
-                _by_workload("Errors", f"{_CALLS}_count", "error_type", "reqps", labels=f'{_SERVICE},error_type!=""'),
-                _by_workload("Fallbacks", "pilotfish_model_fallbacks_total", "service, fallback", "reqps"),
-                _or_zero(_by_workload("Prompts not read", "pilotfish_model_unread_requests_total", "reason", "reqps"), f"{_CALLS}_count"),
-            ),
-        ),
-    ),
+    },
     (f"{_CALLS}_count", "service"),
 )
 _AGENT: Final = f'{_WORKLOAD},instance=~"$instance"'
@@ -422,53 +329,38 @@ def _p99_panel(title: str, metric: str, by: str, labels: str = _AGENT) -> Panel:
 DATA: Final = Dashboard(
     "data",
     "Pilotfish: chats and data",
-    (
-        (
-            "Chats and documents",
-            (
-                _rate_panel("Turns", f"{_OPERATIONS}_count", "instance", _TURNS),
-                _p99_panel("Time to begin a turn", _OPERATIONS, "instance", _TURNS),
-                _p99_panel("Operations", _OPERATIONS, "operation"),
-                _rate_panel("Requests by consistency", "pilotfish_documents_requests_total", "level, outcome"),
-            ),
+    {
+        "Chats and documents": (
+            _rate_panel("Turns", f"{_OPERATIONS}_count", "instance", _TURNS),
+            _p99_panel("Time to begin a turn", _OPERATIONS, "instance", _TURNS),
+            _p99_panel("Operations", _OPERATIONS, "operation"),
+            _rate_panel("Requests by consistency", "pilotfish_documents_requests_total", "level, outcome"),
         ),
-        (
-            "Replication",
-            (
-                _gauge_panel("Lag behind each region", "pilotfish_documents_staleness_seconds", "peer_region", "s"),
-                _gauge_panel("Backlog for each region", "pilotfish_documents_backlog_changes", "peer_region"),
-                _p99_panel("Delay of remote writes", "pilotfish_documents_replication_lag_seconds", "instance"),
-                _gauge_panel("Webhook delay", "pilotfish_webhook_delay_seconds", "webhook", "s"),
-            ),
+        "Replication": (
+            _gauge_panel("Lag behind each region", "pilotfish_documents_staleness_seconds", "peer_region", "s"),
+            _gauge_panel("Backlog for each region", "pilotfish_documents_backlog_changes", "peer_region"),
+            _p99_panel("Delay of remote writes", "pilotfish_documents_replication_lag_seconds", "instance"),
+            _gauge_panel("Webhook delay", "pilotfish_webhook_delay_seconds", "webhook", "s"),
         ),
-        (
-            "Storage",
-            (
-                _gauge_panel("Store size", "pilotfish_documents_stored_bytes", "instance", "bytes"),
-                _rate_panel("Storage errors", "pilotfish_documents_storage_errors_total", "instance"),
-                _gauge_panel("Partitions without an owner", "pilotfish_documents_partitions_unowned", "instance"),
-                _gauge_panel("Longest pause since startup", "pilotfish_loop_lag_max_seconds", "instance", "s"),
-            ),
+        "Storage": (
+            _gauge_panel("Store size", "pilotfish_documents_stored_bytes", "instance", "bytes"),
+            _rate_panel("Storage errors", "pilotfish_documents_storage_errors_total", "instance"),
+            _gauge_panel("Partitions without an owner", "pilotfish_documents_partitions_unowned", "instance"),
+            _gauge_panel("Longest pause since startup", "pilotfish_loop_lag_max_seconds", "instance", "s"),
         ),
-        (
-            "Connections and rooms",
-            (
-                _gauge_panel("API connections", "pilotfish_api_connections", "instance"),
-                _gauge_panel("Room connections", "pilotfish_room_connections", "instance"),
-                _rate_panel("Room edits", "pilotfish_room_updates_total", "instance"),
-                _gauge_panel("Unsaved room edits", "pilotfish_room_unsaved_bytes", "instance", "bytes"),
-            ),
+        "Connections and rooms": (
+            _gauge_panel("API connections", "pilotfish_api_connections", "instance"),
+            _gauge_panel("Room connections", "pilotfish_room_connections", "instance"),
+            _rate_panel("Room edits", "pilotfish_room_updates_total", "instance"),
+            _gauge_panel("Unsaved room edits", "pilotfish_room_unsaved_bytes", "instance", "bytes"),
         ),
-        (
-            "SQL",
-            (
-                _rate_panel("Statements", "pilotfish_database_statements_total", "route"),
-                _rate_panel("SQL errors", "pilotfish_database_errors_total", "reason"),
-                _gauge_panel("SQL clients", "pilotfish_database_clients", "instance"),
-                _gauge_panel("Server connections", "pilotfish_database_pool", "shard, state", combine="sum"),
-            ),
+        "SQL": (
+            _rate_panel("Statements", "pilotfish_database_statements_total", "route"),
+            _rate_panel("SQL errors", "pilotfish_database_errors_total", "reason"),
+            _gauge_panel("SQL clients", "pilotfish_database_clients", "instance"),
+            _gauge_panel("Server connections", "pilotfish_database_pool", "shard, state", combine="sum"),
         ),
-    ),
+    },
     ("pilotfish_loop_lag_seconds", "instance"),
 )
 DASHBOARDS: Final = (FLEET, SERVICES, MODELS, DATA, CACHE, CONSENSUS, COORDINATOR)
@@ -478,7 +370,7 @@ def model(dashboard: Dashboard) -> dict[str, Any]:
     """Return the dashboard's JSON model for Grafana."""
     panels: list[dict[str, Any]] = []
     top = 0
-    for title, row in dashboard.rows:
+    for title, row in dashboard.rows.items():
         panels.append(
             {"type": "row", "title": title, "id": len(panels) + 1, "gridPos": {"x": 0, "y": top, "w": WIDTH, "h": 1}, "panels": []}
         )

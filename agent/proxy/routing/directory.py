@@ -40,11 +40,8 @@ class Directory:
 
     def poll(self, states: dict[str, str], now: float) -> None:
         """Re-evaluate isolation and expire lost endpoints. Runs periodically and on each `update`."""
-        alive = False
-        failed = False
-        for state in states.values():
-            alive = alive or state in PRESENT
-            failed = failed or state == FAILED
+        alive = any(state in PRESENT for state in states.values())
+        failed = FAILED in states.values()
         self.isolated = not alive and (failed or (self.isolated and not states))
         for key, (_, since) in list(self._lost.items()):
             # If the member is present or has left, the endpoint was withdrawn. An unknown member counts as failed.

@@ -37,7 +37,7 @@ def exposed() -> dict[str, set[str]]:
 
 def queries() -> list[str]:
     """Return every panel's queries, for validation."""
-    return [expr for dashboard in DASHBOARDS for _, row in dashboard.rows for panel in row for expr, _ in panel.queries]
+    return [expr for dashboard in DASHBOARDS for row in dashboard.rows.values() for panel in row for expr, _ in panel.queries]
 
 
 def test_queries_use_existing_metrics_and_labels() -> None:

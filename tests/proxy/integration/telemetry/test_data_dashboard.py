@@ -14,7 +14,7 @@ from tests.harness.telemetry.prometheus import prometheus
 from tests.harness.wait import wait_until
 from tests.roleplay.integration.events.test_webhooks import receiving
 
-PANELS = {panel.title: panel for _, row in DATA.rows for panel in row}
+PANELS = {panel.title: panel for row in DATA.rows.values() for panel in row}
 
 
 def plotted(server, title):

@@ -206,7 +206,7 @@ def check_dashboards(cluster, server, application, web):
     eu, sidecar, chat = regions.agents["eu"], regions.client("eu"), start(model_client(regions.agents["eu"]))
     eu.post("/load", {"ai": 0.1, "metrics": {"pool": 20, "pool_limit": 20}, "ttl": 300})
     assert ask(coordinator, "PUT", "/v1/scaling/shop", {"max_replicas": 3})[0] < 300
-    panels = [(board.name, panel) for board in DASHBOARDS for _, row in board.rows for panel in row]
+    panels = [(board.name, panel) for board in DASHBOARDS for row in board.rows.values() for panel in row]
     empty = {expr: f"{name}: {panel.title}" for name, panel in panels for expr, _ in panel.queries}
 
     def all_have_data():
