@@ -17,14 +17,7 @@ from agent.app.ineffective import ineffective_settings
 from agent.app.memory_defaults import plugin_cache_bytes, process_limit
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
-from agent.app.sidecar_auth import (
-    allows_preflights,
-    awaits_provider_keys,
-    limit_token_caches,
-    protect_application,
-    protect_declared_services,
-    services_of_application,
-)
+from agent.app.sidecar_auth import auth_plugins, declared_services, protect_application, services_of_application
 from agent.core.host_port import host_and_port
 from agent.core.security import on_loopback
 from agent.framework.config import Settings
@@ -179,17 +172,18 @@ class Agent(AgentContext):
         if path.recent.maxlen != settings.why.recent:
             path.recent = deque(path.recent, settings.why.recent)
         path.explain = explanation_json
-        path.allows_preflights = allows_preflights(settings, [entry.plugin for entry in self.plugins.loaded])
+        plugins = [entry.plugin for entry in self.plugins.loaded]
+        path.allows_preflights = any(auth.config.allow_preflights for auth in auth_plugins(settings, plugins))
         path.unmatched_pass = settings.egress.unmatched == "pass"
         path.passthrough.configure(settings.egress.passthrough, settings.egress.pin_connections)
         path.store.resize(settings.cache.size, settings.cache.object_bytes_max)
         self._install_services(settings)
         self.settings = settings
         self.plugins.inbound_services = services_of_application(settings)
-        plugins = [entry.plugin for entry in self.plugins.loaded]
-        protect_declared_services(settings, plugins, os.environ)
         self.plugins.memo_budget.bytes_max = plugin_cache_bytes(process_limit(os.environ))
-        limit_token_caches(settings, plugins, self.plugins.memo_budget.bytes_max)
+        for auth in auth_plugins(settings, plugins):
+            auth.declared_services = declared_services(settings, os.environ)
+            auth.limit_token_cache(self.plugins.memo_budget.bytes_max)
         self.plugins.forget_results()
         self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)
         if self.ineffective_settings:
@@ -351,7 +345,8 @@ class Agent(AgentContext):
         ok, why = self.ready_outbound()
         if ok and self.application is not None and not any(endpoint.healthy for endpoint in self.application.endpoints):
             return False, "the application fails its health checks"
-        if ok and awaits_provider_keys(self.settings, [entry.plugin for entry in self.plugins.loaded]):
+        plugins = [entry.plugin for entry in self.plugins.loaded]
+        if ok and any(auth.awaits_keys() for auth in auth_plugins(self.settings, plugins)):
             return False, "waiting for the identity provider's keys"
         return ok, why
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
-from typing import Any, cast
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -54,28 +54,14 @@ def _aliases(settings: Settings, named: set[str]) -> frozenset[str]:
     return aliases | {name} if name and not is_outbound else aliases
 
 
-def protect_declared_services(settings: Settings, plugins: list[Plugin], environ: Mapping[str, str]) -> None:
+def auth_plugins(settings: Settings, plugins: list[Plugin]) -> list[Any]:
+    """Select the instances of the bundled `auth` among the plugins that were built from these settings."""
+    return [plugin for entry, plugin in zip(settings.plugins, plugins, strict=False) if is_bundled_auth(entry)]
+
+
+def declared_services(settings: Settings, environ: Mapping[str, str]) -> frozenset[str]:
     """Outside an injected pod, a local caller may be a front proxy, so `auth` must check its calls to the file's services."""
-    declared = frozenset() if is_injected(environ) else frozenset(settings.services)
-    for entry, plugin in zip(settings.plugins, plugins, strict=False):
-        if is_bundled_auth(entry):
-            cast("Any", plugin).declared_services = declared
-
-
-def limit_token_caches(settings: Settings, plugins: list[Plugin], bytes_max: int) -> None:
-    for entry, plugin in zip(settings.plugins, plugins, strict=False):
-        if is_bundled_auth(entry):
-            cast("Any", plugin).limit_token_cache(bytes_max)
-
-
-def awaits_provider_keys(settings: Settings, plugins: list[Plugin]) -> bool:
-    entries = zip(settings.plugins, plugins, strict=False)
-    return any(is_bundled_auth(entry) and cast("Any", plugin).awaits_keys() for entry, plugin in entries)
-
-
-def allows_preflights(settings: Settings, plugins: list[Plugin]) -> bool:
-    entries = zip(settings.plugins, plugins, strict=False)
-    return any(is_bundled_auth(entry) and plugin.config.allow_preflights for entry, plugin in entries)
+    return frozenset() if is_injected(environ) else frozenset(settings.services)
 
 
 def is_bundled_auth(entry: PluginConfig) -> bool:

@@ -1,6 +1,7 @@
 """Cross-field validation of the proxy's settings. Also runs each enabled feature's validation."""
 
 import re
+from collections.abc import Iterator
 from ipaddress import ip_network
 from typing import Final
 
@@ -20,11 +21,8 @@ _LISTENERS: Final = ("egress", "ingress", "transparent", "admin", "health")
 def contradictions(settings: Settings) -> list[tuple[str, str]]:
     """Return all cross-field errors as (config path, message)."""
     found: list[tuple[str, str]] = []
-    found.extend(_listeners(settings))
-    found.extend(_trusted_proxies(settings))
-    found.extend(_identity(settings))
-    found.extend(_sizes(settings))
-    found.extend(_loops(settings))
+    for check in (_listeners, _trusted_proxies, _identity, _sizes, _loops):
+        found.extend(check(settings))
     for name, service in settings.services.items():
         found.extend(_endpoints(service, f"services.{name}"))
         found.extend(_security(settings, service, f"services.{name}"))
@@ -59,64 +57,53 @@ def contradictions(settings: Settings) -> list[tuple[str, str]]:
     return found
 
 
-def _security(settings: Settings, service: Service, path: str) -> list[tuple[str, str]]:
-    found = []
+def _security(settings: Settings, service: Service, path: str) -> Iterator[tuple[str, str]]:
     identities = {f"{path}.endpoints[{index}]": one.identity for index, one in enumerate(service.endpoints) if not isinstance(one, str)}
     for where, identity in (identities | {path: service.identity}).items():
         if identity and settings.identity is None:
-            found.append((f"{where}.identity", "is set, but the identity section is not: this agent has no certificate"))
+            yield f"{where}.identity", "is set, but the identity section is not: this agent has no certificate"
         elif identity and (problem := pattern_problem(identity)):
-            found.append((f"{where}.identity", problem))
+            yield f"{where}.identity", problem
     if tls := service.tls:
         if tls.key and not tls.certificate:
-            found.append((f"{path}.tls.key", "is set, but certificate is not"))
+            yield f"{path}.tls.key", "is set, but certificate is not"
         if tls.server_name and not (parse_address(f"{tls.server_name}:443") or parse_address(f"[{tls.server_name}]:443")):
-            found.append((f"{path}.tls.server_name", f"found {tls.server_name[:60]!r}, expected a host name"))
+            yield f"{path}.tls.server_name", f"found {tls.server_name[:60]!r}, expected a host name"
         if tls.host and ("/" in tls.host or not (parse_address(tls.host) or parse_address(f"{tls.host}:443"))):
-            found.append((f"{path}.tls.host", f"found {tls.host[:60]!r}, expected host or host:port"))
-    return found
+            yield f"{path}.tls.host", f"found {tls.host[:60]!r}, expected host or host:port"
 
 
-def _sharing(settings: Settings) -> list[tuple[str, str]]:
-    found: list[tuple[str, str]] = []
+def _sharing(settings: Settings) -> Iterator[tuple[str, str]]:
     nowhere = (settings.cluster is None or settings.cluster.peers is None) and settings.tiers.l2 is None
     for name, service in settings.services.items():
         caches = [(f"services.{name}.cache", service.cache)]
         caches.extend((f"services.{name}.routes[{index}].cache", route.cache) for index, route in enumerate(service.routes) if route.cache)
-        if nowhere:
-            found.extend(
-                (f"{path}.tiers", "is set, but neither cluster.peers nor tiers.l2 is: there is nowhere to look")
-                for path, cache in caches
-                if cache.tiers
-            )
+        for path, cache in caches:
+            if nowhere and cache.tiers:
+                yield f"{path}.tiers", "is set, but neither cluster.peers nor tiers.l2 is: there is nowhere to look"
     if settings.application is not None and settings.application.cache.tiers:
-        found.append(("application.cache.tiers", "is set, but the local application's responses are never shared"))
-    return found
+        yield "application.cache.tiers", "is set, but the local application's responses are never shared"
 
 
-def _trusted_proxies(settings: Settings) -> list[tuple[str, str]]:
-    found = []
+def _trusted_proxies(settings: Settings) -> Iterator[tuple[str, str]]:
     for index, network in enumerate(settings.headers.trusted_proxies):
         try:
             ip_network(network, strict=False)
         except ValueError:
-            found.append((f"headers.trusted_proxies[{index}]", f"found {network!r}, expected a network such as 192.0.2.0/24"))
-    return found
+            yield f"headers.trusted_proxies[{index}]", f"found {network!r}, expected a network such as 192.0.2.0/24"
 
 
-def _listeners(settings: Settings) -> list[tuple[str, str]]:
-    found = []
+def _listeners(settings: Settings) -> Iterator[tuple[str, str]]:
     taken: dict[str, str] = {}
     listeners = {field: getattr(settings.listen, field) for field in _LISTENERS}
     for field, value in (listeners | {f"tcp.{name}": address for name, address in settings.listen.tcp.items()}).items():
         for address in listen_addresses(value):
             path = f"listen.{field}"
             if parse_address(address, 0) is None:
-                found.append((path, f"found {address!r}, expected host:port, [v6]:port or unix:/path"))
+                yield path, f"found {address!r}, expected host:port, [v6]:port or unix:/path"
             elif address in taken and not address.endswith(":0"):
-                found.append((path, f"{address} is taken by {taken[address]}"))
+                yield path, f"{address} is taken by {taken[address]}"
             taken.setdefault(address, path)
-    return found
 
 
 def _api(settings: Settings) -> list[tuple[str, str]]:
@@ -129,17 +116,15 @@ def _api(settings: Settings) -> list[tuple[str, str]]:
     return []
 
 
-def _identity(settings: Settings) -> list[tuple[str, str]]:
+def _identity(settings: Settings) -> Iterator[tuple[str, str]]:
     """Check that identity values are safe to embed in messages, metric labels and log lines."""
-    found = []
     for field in ("id", "region", "zone"):
         value = getattr(settings.agent, field)
         if not value.isprintable() or len(value) > 253:
-            found.append((f"agent.{field}", f"found {value[:60]!r}, expected at most 253 printable characters"))
+            yield f"agent.{field}", f"found {value[:60]!r}, expected at most 253 printable characters"
     via = settings.headers.via
     if via and _VIA.fullmatch(via) is None:
-        found.append(("headers.via", f"found {via[:60]!r}, expected a token such as pilotfish (RFC 9110 section 7.6.3), or nothing"))
-    return found
+        yield "headers.via", f"found {via[:60]!r}, expected a token such as pilotfish (RFC 9110 section 7.6.3), or nothing"
 
 
 def _loops(settings: Settings) -> list[tuple[str, str]]:
@@ -163,23 +148,19 @@ def _sizes(settings: Settings) -> list[tuple[str, str]]:
     return found
 
 
-def _endpoints(service: Service, path: str) -> list[tuple[str, str]]:
-    found = []
+def _endpoints(service: Service, path: str) -> Iterator[tuple[str, str]]:
     seen: set[str] = set()
     for index, item in enumerate(service.endpoints):
         address = item if isinstance(item, str) else item.address
         if address.lower().startswith("https://"):
             expected = "https://host[:port] without a path, and https for all of the service's endpoints"
-            found.append((f"{path}.endpoints[{index}]", f"found {address!r}, expected {expected}"))
+            yield f"{path}.endpoints[{index}]", f"found {address!r}, expected {expected}"
         elif parse_address(address) is None:
-            found.append((f"{path}.endpoints[{index}]", f"found {address!r}, expected host:port, [v6]:port or unix:/path"))
+            yield f"{path}.endpoints[{index}]", f"found {address!r}, expected host:port, [v6]:port or unix:/path"
         if address in seen:
-            found.append((f"{path}.endpoints[{index}]", f"{address} appears twice; give it a weight instead"))
+            yield f"{path}.endpoints[{index}]", f"{address} appears twice; give it a weight instead"
         seen.add(address)
     answered = all(route.respond or route.redirect or route.split for route in service.routes) and service.routes
     by_model = service.model_api is not None and service.model_api.models
     if not service.endpoints and not answered and not by_model and not service.discovered and service.shards is None:
-        found.append(
-            (f"{path}.endpoints", "found none, expected at least one (or `discovered`, or routes that all redirect, respond or split)")
-        )
-    return found
+        yield f"{path}.endpoints", "found none, expected at least one (or `discovered`, or routes that all redirect, respond or split)"

@@ -9,7 +9,7 @@ import math
 import re
 import types
 import typing
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -180,13 +180,12 @@ class Walker:
     def read(self, node: yaml.Node, kind: Any, path: str) -> Any:
         node = self._visit(node, path)
         self.lines[path] = node.start_mark.line + 1
-        unit = ""
         if typing.get_origin(kind) is typing.Annotated:
             meta = kind.__metadata__[0]
             unit = (meta.extra or {}).get("unit", "")
             value = self._plain(node, kind.__origin__, path, unit)
             return self._bounded(node, value, meta, path)
-        return self._plain(node, kind, path, unit)
+        return self._plain(node, kind, path, "")
 
     def read_text(self, text: str, kind: Any, path: str) -> Any:
         """Like `read`, for text from outside the file, such as an environment variable."""
@@ -274,6 +273,10 @@ class Walker:
                 return {}
             self._add_problem(path, node, f"found {_describe(node)}, expected a mapping")
             return None
+        return self._items(node, path, lambda value, at: self.read(value, kind, at))
+
+    def _items(self, node: yaml.Node, path: str, read: Callable[[yaml.Node, str], Any]) -> dict[str, Any]:
+        """Convert a mapping whose keys are free. `read` takes each value's node and path."""
         found: dict[str, Any] = {}
         for key_node, value_node in self._pairs(node, path):
             key = self._key(key_node, path)
@@ -281,7 +284,7 @@ class Walker:
             if key in found:
                 self._add_problem(at, key_node, "the key appears twice")
             if key:
-                found[key] = self.read(value_node, kind, at)
+                found[key] = read(value_node, at)
         return found
 
     def _untyped(self, node: yaml.Node, path: str, depth: int) -> Any:
@@ -295,14 +298,7 @@ class Walker:
         if node.tag.endswith(":str") and isinstance(node, yaml.ScalarNode) and not isinstance(node, _Expanded):
             return node.value
         if isinstance(node, yaml.MappingNode):
-            found: dict[str, Any] = {}
-            for key_node, value_node in self._pairs(node, path):
-                key = self._key(key_node, path)
-                if key in found:
-                    self._add_problem(f"{path}.{key}", key_node, "the key appears twice")
-                if key:
-                    found[key] = self._untyped(value_node, f"{path}.{key}", depth + 1)
-            return found
+            return self._items(node, path, lambda value, at: self._untyped(value, at, depth + 1))
         if isinstance(node, yaml.SequenceNode):
             return [self._untyped(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(node.value)]
         tag = node.tag.rpartition(":")[2]
@@ -326,7 +322,7 @@ class Walker:
             for option in options:
                 if str(option) == text:
                     return option
-            self._add_problem(path, node, f"found {text!r}, expected one of {', '.join(str(option) for option in options)}")
+            self._add_problem(path, node, f"found {text!r}, expected {_type_name(kind, '')}")
             return None
         if unit in _UNITS:
             value = quantity(text, unit)

@@ -1,7 +1,6 @@
 """Encodes and decodes bytes in JSON: as text if they are valid UTF-8, and otherwise in a `_base64` field."""
 
 import base64
-import binascii
 from typing import TypedDict
 
 
@@ -49,5 +48,5 @@ def from_base64(text: str) -> bytes | None:
     """Decode base64, or return None if it is invalid."""
     try:
         return base64.b64decode(text, validate=True)
-    except binascii.Error, ValueError:
+    except ValueError:
         return None

@@ -68,9 +68,7 @@ def _parameters(api: Api[Any], endpoint: Endpoint[Any]) -> list[dict[str, Any]]:
     def describe(name: str, place: str, description: str, **more: bool) -> dict[str, Any]:
         return {"name": name, "in": place, **more, "description": description, "schema": TEXT}
 
-    parameters = []
-    for parameter in endpoint.query:
-        parameters.append(describe(parameter.name, "query", parameter.description, required=parameter.is_required))
+    parameters = [describe(one.name, "query", one.description, required=one.is_required) for one in endpoint.query]
     for name in re.findall(r"{(\w+)}", endpoint.path):
         parameters.append(describe(name, "path", endpoint.name_description or api.path_parameters[name], required=True))
     for header in endpoint.headers:

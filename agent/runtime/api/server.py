@@ -232,15 +232,12 @@ class ApiServer:
         """
         if self.accepts_in_batches:
             accept_all(listener, lambda sock: self._accepting.start(self._serve_accepted(sock)))
-        return self._connection()
+        return ApiConnection(self)
 
     async def _serve_accepted(self, sock: socket.socket) -> None:
-        factory: Any = self._connection
+        factory: Any = partial(ApiConnection, self)
         with contextlib.suppress(OSError):  # already reset
             await self.loop.connect_accepted_socket(factory, sock)
-
-    def _connection(self) -> ApiConnection:
-        return ApiConnection(self)
 
     async def stop(self) -> None:
         """Stop accepting, end watches, and give in-flight requests a short grace period."""
