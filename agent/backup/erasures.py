@@ -6,7 +6,7 @@ All calls block, and raise OSError or BackupError.
 """
 
 import fcntl
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -81,21 +81,16 @@ class Installation:
             yield Line(user, 0, keys_revoked_at=time, installation=name)
 
 
-def from_lines(lines: Iterable[Line]) -> dict[str, Installation]:
-    installations: dict[str, Installation] = {}
-    for line in lines:
-        if line.installation not in installations:
-            installations[line.installation] = Installation()
-        installations[line.installation].add(line)
-    return installations
-
-
 def read_list(path: Path) -> dict[str, Installation]:
     """Return a list's installations by name. Lists may be concatenated."""
     try:
-        return from_lines(Decoder(Line).decode_lines(path.read_bytes()))
+        lines = Decoder(Line).decode_lines(path.read_bytes())
     except (MsgspecError, UnicodeError) as error:
         raise BackupError(f"{path}: not a list of erasures: {error}") from None
+    installations: dict[str, Installation] = {}
+    for line in lines:
+        installations.setdefault(line.installation, Installation()).add(line)
+    return installations
 
 
 def extend_list(directory: Path, found: Installation) -> dict[str, Installation]:

@@ -14,7 +14,7 @@ from agent.backup import store_reader
 from agent.backup.archive import BackupError
 from agent.backup.erasures import Erased, Installation, Line
 from agent.core.clocks.hybrid import make
-from agent.documents import damage
+from agent.documents import damage, id_scans
 from agent.documents.config import DocumentsConfig
 from agent.documents.crdt.editor import Editor
 from agent.documents.engine.jobs import Engine
@@ -139,9 +139,8 @@ def _defer_indexing(partition: Partition) -> None:
 
 def _drop_stale_terms(replica: Replica, revision: int) -> None:
     """Remove the declared indexes' rows of the documents that have changed since a revision. They quote values."""
-    select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
     for collection in replica.index_states().keys() - replica.store.indexes.keys():
-        for (name,) in replica.query(select, collection, revision):
+        for name in id_scans.changed_after(replica, collection, revision):
             replica.set_terms(DocumentKey(collection, name), [])
 
 

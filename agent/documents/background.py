@@ -20,9 +20,6 @@ class Background:
             future.set_exception(error)
         return future
 
-    def close(self) -> None:
-        return
-
 
 class BackgroundThread(Background):
     """Runs the steps in order, and calls `on_done` after each. The thread starts with the first."""

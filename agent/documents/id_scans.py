@@ -29,24 +29,24 @@ _CHANGED: Final = (
 )
 
 
-class Source(Protocol):
+class Rows(Protocol):
     """A replica, or a scanner's reader."""
 
     def query(self, statement: str, *parameters: object) -> list[Row]: ...
 
 
-def between(source: Source, collection: str, first: str, end: str) -> list[str]:
+def between(source: Rows, collection: str, first: str, end: str) -> list[str]:
     """The IDs from `first` and before `end`."""
     rows = source.query("SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?", collection, first, end)
     return [name for (name,) in rows]
 
 
-def has_stored(source: Source, collection: str, name: str) -> bool:
+def has_stored(source: Rows, collection: str, name: str) -> bool:
     """Whether the document has a row, which a deleted one keeps."""
     return bool(between(source, collection, name, name + _LOWEST))
 
 
-def following(source: Source, collection: str, after: str, limit: int) -> list[str]:
+def following(source: Rows, collection: str, after: str, limit: int) -> list[str]:
     """The next IDs in their order."""
     rows = source.query(
         "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id > ? ORDER BY id LIMIT ?", collection, after, limit
@@ -54,24 +54,29 @@ def following(source: Source, collection: str, after: str, limit: int) -> list[s
     return [name for (name,) in rows]
 
 
-def below_each_segment(source: Source, engine: str, collection: str, first: str, end: str, *, prefix: str = "") -> list[str]:
+def below_each_segment(source: Rows, engine: str, collection: str, first: str, end: str, *, prefix: str = "") -> list[str]:
     """The IDs whose rest, after `prefix` and any one segment, is from `first` and before `end`. Without a prefix, only unspread ones."""
     statement = _BY_ENGINE[engine].replace("SKIPPED", str(len(prefix)))
     rows = source.query(statement, collection, prefix or FIRST_PUBLIC, collection, _LOWEST, prefix, prefix, collection, first, end)
     return [name for (name,) in rows]
 
 
-def with_marker(source: Source, subject: str) -> list[str]:
+def with_marker(source: Rows, subject: str) -> list[str]:
     """The IDs of the documents that have a marker with this internal subject."""
     return [name for (name,) in source.query("SELECT document FROM $entries WHERE {scope} AND subject = ?", subject)]
 
 
-def changed(source: Source, collection: str, after: int, limit: int, *, first: str = "", containing: str = "") -> list[tuple[int, str]]:
+def changed(source: Rows, collection: str, after: int, limit: int, *, first: str = "", containing: str = "") -> list[tuple[int, str]]:
     """The revisions and IDs of the next documents that have changed. `containing` must not be users' text."""
     return source.query(_CHANGED, collection, after, first, f"%{containing}%", limit)
 
 
-def count_changed(source: Source, collection: str, after: int) -> int:
+def changed_after(source: Rows, collection: str, revision: int) -> list[str]:
+    select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
+    return [name for (name,) in source.query(select, collection, revision)]
+
+
+def count_changed(source: Rows, collection: str, after: int) -> int:
     select = "SELECT count(*) FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
     ((count,),) = source.query(select, collection, after)
     return int(count)

@@ -15,13 +15,15 @@ from agent.documents.crdt import expiry
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import EditError, Editor
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
-from agent.documents.crdt.partial import IncompleteError, Selection
+from agent.documents.crdt.partial import DUPLICATES_MAX, IncompleteError, Selection, duplicates_of
 from agent.documents.crdt.render import count_conflicts
 from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.clock import EMPTY, CausalClock
+from agent.documents.replication.core.inbox import Inbox
 from agent.documents.replication.core.messages import DocumentState, SnapshotEnd
-from agent.documents.replication.core.positions import Clocks, Cut, IndexState
+from agent.documents.replication.core.partitions import origin_of, qualify
+from agent.documents.replication.core.positions import Clocks, Cut, IndexState, Position
 from agent.documents.storage.batches import Term
 from agent.documents.storage.database import Database, Row, StorageError
 from agent.documents.store import SKEW_MAX_S, Store
@@ -38,6 +40,7 @@ CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 """A change must fit one record of the peer transport."""
 INDEX_BYTES_PER_ENTRY: Final = 1200
 REMOVED_EVENTS_MAX: Final = 256
+INBOX_BYTES_WANTED: Final = 512 * 1024
 _REPEATABLE: Final = frozenset({Kind.COUNTER, Kind.LOG, Kind.TEXT, Kind.LIST})
 
 decode_entry = Decoder(Entry).decode
@@ -105,22 +108,29 @@ class Replica(ABC):
     Statements put `$` before table names. `{scope}` selects this part's rows, and `{part}` starts the values of a new one.
     """
 
-    def __init__(self, store: Store, database: Database, partition: int) -> None:
+    def __init__(self, store: Store, database: Database, partition: int, position: Position) -> None:
         self.store = store
         self.config = store.config
         self.database = database
         self.partition = partition
         self.erasing: dict[str, Iterator[int] | None] = {}
         """The subjects whose erasure continues in later batches, each with its remaining work once that has started."""
-        self.revision = 0
+        self.revision = position.revision
         """Numbers document updates in the order of their application."""
-        self.clocks: Clocks = {}
+        self.clocks: Clocks = dict(position.applied)
         """What has been applied."""
+        self.received: Clocks = dict(position.received())
+        """What is in the log or has been applied."""
+        self.log_end = position.log_end
+        self._recent: list[tuple[int, bytes, Change]] = []
+        """The end of the log, from which senders that keep up are served."""
+        self.inbox = Inbox()
+        self.snapshots = list(position.snapshots)
         self.installs = 0
         """The number of snapshots installed, whose changes the log lacks."""
-        self.merged_at = 0.0
+        self.merged_at = position.merged_at
         """The wall time at which the last one was."""
-        self.collected: dict[str, int] = {}
+        self.collected = position.collected
         """By collection, the highest revision of a deletion whose tombstone has been removed."""
         self.hints: DocumentCache[Any] = DocumentCache(HINTS_MAX)
         """What an application has learned about documents, and keeps right in `CollectionIndex.on_update`."""
@@ -165,8 +175,8 @@ class Replica(ABC):
     def substitute(self, key: DocumentKey, document: Document | None) -> None:
         """Use this in place of the stored document, or with None read that again."""
 
-    @abstractmethod
-    def can_load_in_parts(self, document: Document) -> bool: ...
+    def can_load_in_parts(self, document: Document) -> bool:
+        return len(duplicates_of(document)) <= DUPLICATES_MAX
 
     def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
         """The entries of the events that precede one in its log, oldest first."""
@@ -187,15 +197,12 @@ class Replica(ABC):
         rows = self.query("SELECT version FROM $documents WHERE {scope} AND collection = ? AND id = ?", *key)
         return decode_version(rows[0][0]) if rows else {}
 
-    @abstractmethod
     def is_settled(self, key: DocumentKey) -> bool:
         """Whether the document can change only through a later batch of this agent, so that its value may be cached."""
+        return not self.snapshots and key not in self.inbox.documents
 
     def changes_of_request(self, key: DocumentKey, request: str) -> list[Change]:
         """The document's logged changes with this idempotency key."""
-        return self._requests(key, request)
-
-    def _requests(self, key: DocumentKey, request: str) -> list[Change]:
         rows = self.query("SELECT data FROM $changes WHERE {scope} AND document = ? AND request = ?", key.id, request)
         changes = (decode_change(data) for (data,) in rows)
         return [change for change in changes if change.collection == key.collection]
@@ -206,13 +213,6 @@ class Replica(ABC):
     @abstractmethod
     def _record(self, change: Change, data: bytes) -> None:
         """Log a change of this replica."""
-
-    def _log_row(self, position: int, change: Change, data: bytes) -> Row:
-        # Internal subjects start with a control character.
-        subjects = {entry.subject for entry in change.adds if entry.subject >= " "}
-        subject = SEVERAL_SUBJECTS if len(subjects) > 1 else next(iter(subjects), None)
-        key = DocumentKey(change.collection, change.document)
-        return position, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
 
     def keep_hint(self, key: DocumentKey, hint: object) -> None:
         self.hints.put(key, hint, 1)
@@ -237,32 +237,23 @@ class Replica(ABC):
     # -- replication
 
     @property
-    @abstractmethod
-    def origin(self) -> str: ...
+    def origin(self) -> str:
+        return origin_of(self.store.id, self.partition)
 
     @property
-    @abstractmethod
-    def received(self) -> Clocks:
-        """What is in the log or has been applied."""
-
-    @property
-    @abstractmethod
-    def log_end(self) -> int: ...
-
-    @property
-    @abstractmethod
     def waiting_from(self) -> int:
         """The log position from which changes may not have been applied yet."""
+        return self.inbox.start or self.log_end + 1
 
     @property
-    @abstractmethod
     def congestion(self) -> float:
         """The size of the changes that wait for their causes, as a multiple of what is wanted."""
+        return self.inbox.size / INBOX_BYTES_WANTED
 
     @property
-    @abstractmethod
     def is_installing(self) -> bool:
         """Whether some documents are ahead of the clocks, because a snapshot is being installed in steps."""
+        return bool(self.snapshots) and self.snapshots[0].is_installing
 
     @property
     @abstractmethod
@@ -273,24 +264,28 @@ class Replica(ABC):
     def check_merged(self, key: DocumentKey | None = None) -> None:
         """Raise MergingError if a snapshot is changing the document, or with None any."""
 
-    @abstractmethod
     def has_in_memory(self, after: int) -> bool:
         """Whether `read_log` needs no statement."""
+        return bool(self._recent) and after + 1 >= self._recent[0][0]
 
     def clock(self, collection: str) -> CausalClock:
         return self.clocks.get(collection, EMPTY)
 
-    @abstractmethod
     def qualify(self, origin: str) -> str:
         """An origin's name in the vectors of the whole replica."""
+        return next(iter(qualify({origin: 0}, self.partition)))
 
     def read_log(self, after: int, limit: int) -> Sequence[tuple[int, bytes | None, Change | None]]:
         """Positions, with the change if it is in memory. The data of large ones is left out, to bound memory."""
+        if self.has_in_memory(after):
+            start = after + 1 - self._recent[0][0]
+            return self._recent[start : start + limit]
         select = "SELECT revision, CASE WHEN length(data) < 16384 THEN data END, NULL FROM $changes WHERE {scope} AND revision > ?"
         return self.query(select + " ORDER BY revision LIMIT ?", after, limit)
 
     def rewrite_change(self, position: int, data: bytes) -> None:
         self.execute("UPDATE $changes SET data = ? WHERE {scope} AND revision = ?", data, position)
+        self._recent = []
 
     @abstractmethod
     def accept(self, change: Change, data: bytes) -> None:
@@ -403,7 +398,7 @@ class Replica(ABC):
 
     def _earlier_change(self, key: DocumentKey, write: Write) -> Change | None:
         """The change that an earlier request with the same idempotency key made."""
-        changes = self._requests(key, write.request)
+        changes = self.changes_of_request(key, write.request)
         if not changes:
             return None
         if changes[0].fingerprint != write.fingerprint:
@@ -484,7 +479,7 @@ class Replica(ABC):
     def _undo_repeat(self, other: Change) -> None:
         """If this replica ran the same request before it learned of `other`, the later of the two reverses its own."""
         key = DocumentKey(other.collection, other.document)
-        for own in self._requests(key, other.request):
+        for own in self.changes_of_request(key, other.request):
             is_later = (own.stamp, own.origin) > (other.stamp, other.origin)
             if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
                 undo = partial(Editor.undo, effects=own.effects)
@@ -502,6 +497,8 @@ class Replica(ABC):
             self._update(key, document, *document.join(ours.seen, state.entries, their_ids, theirs.seen))
 
     def _set_clock(self, collection: str, clock: CausalClock) -> None:
+        if collection not in self.clocks and collection in self.store.indexes:
+            self.set_index_state(collection, IndexState(self.store.indexes[collection].signature, None))
         self.clocks[collection] = clock
 
     def _update(
@@ -530,12 +527,12 @@ class Replica(ABC):
     def _derive(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None) -> None:
         """Update the indexes, and tell the watchers."""
         index = self.store.indexes.get(key.collection)
-        if index is not None and index.covers(key.id):
-            self.set_terms(key, index.terms(key.id, document))
         if index is not None:
+            if index.covers(key.id):
+                self.set_terms(key, index.terms(key.id, document))
             index.on_update(self, key, document, added, removed, change)
-        if removed and index is not None:
-            index.on_removal(self, key, document, change)
+            if removed:
+                index.on_removal(self, key, document, change)
         edit = None if change is None else edit_of(change, document, added, removed)
         if edit is not None and not all(extension.can_push(key, document, added) for extension in self.store.extensions):
             edit = None

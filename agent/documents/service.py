@@ -5,6 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import batched
 from random import SystemRandom
 from typing import Any, Final, NamedTuple
 
@@ -304,8 +305,7 @@ class DocumentService:
             return [inspect(key) for key in chunk]
 
         found: list[tuple[T, dict[str, int]]] = []
-        for start in range(0, len(keys), queries.PREFETCH_DOCUMENTS):
-            chunk = keys[start : start + queries.PREFETCH_DOCUMENTS]
+        for chunk in batched(keys, queries.PREFETCH_DOCUMENTS, strict=False):
             found += await self.worker.submit(partial(run, chunk), need=[Need(key, selection) for key in chunk])
         values = [value for value, _ in found]
         versions = [version for _, version in found]
@@ -321,20 +321,15 @@ class DocumentService:
             return await self.transact(key, partial(deletion.delete, key=key, write=write), Need(key, Selection(), write.request))
         deadline = self._loop.time() + DELETION_WAIT_S
         await self.wait_verified()
+        edit = partial(_write_unless_deleting, key, write)
+        need = Need(key, write.selection, write.request) if key.id else None
         while True:
             try:
-                return await self._submit_write(key, write, partition)
+                return await self._submit_edit(key, edit, need, partition, write.subject, is_urgent=write.is_urgent)
             except ApiError as error:
                 if error.code != _BEING_DELETED or self._loop.time() > deadline:
                     raise
             await asyncio.sleep(DELETION_POLL_S)
-
-    def _submit_write(self, key: DocumentKey, write: Write, partition: int | None = None) -> asyncio.Future[Versioned[None]]:
-        """One attempt at a write that is no deletion. Call it once this replica's ID is verified."""
-        need = Need(key, write.selection, write.request) if key.id else None
-        return self._submit_edit(
-            key, partial(_write_unless_deleting, key, write), need, partition, write.subject, is_urgent=write.is_urgent
-        )
 
     async def transact(
         self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
@@ -452,12 +447,8 @@ class DocumentService:
 
     def _invalidate(self, keys: Collection[DocumentKey] | None, before: State | None = None) -> None:
         """Drop the cached values of these documents, or of all, and wake their watchers."""
-        events: list[ChangeEvent] = []
         self.renderings.invalidate(keys)
-        if keys is None:
-            events += self._watchers
-        for key in keys or ():
-            events += self._watchers.of(key)
+        events = self._watchers if keys is None else [event for key in keys for event in self._watchers.of(key)]
         for event in events:
             event.before = event.before or before or self.state
             event.set()

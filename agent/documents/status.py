@@ -97,7 +97,7 @@ class Status:
         if service.network is None:
             return {}
         labels = {known.label() for known in service.replicas}
-        known_ids = {service.state.id, *service.state.replaced, *(known.progress.replica for known in service.replicas)}
+        known_ids = {*service.living_ids, *service.state.replaced}
         leaders = {name: agent for name, agent in service.network.agents.items() if agent.leads}
         return {name: agent for name, agent in leaders.items() if name not in labels and agent.store.replica not in known_ids}
 

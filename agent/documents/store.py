@@ -26,8 +26,9 @@ from agent.documents.erased_fields import ErasedFields
 from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.keys import DocumentKey
-from agent.documents.replication.core.partitions import PARTITIONS, partition_of
+from agent.documents.replication.core.partitions import PARTITIONS, qualify
 from agent.documents.replication.core.positions import Clocks, Position
+from agent.documents.replication.core.region_view import RegionView
 from agent.documents.resolvers import load_resolver
 from agent.documents.stats import DocumentStats
 from agent.documents.storage import formats
@@ -117,6 +118,7 @@ class Store(ABC):
         built_in = {name: kind for extension in self.extensions for name, kind in extension.indexes.items()}
         self.indexes = indexes_of(self.config, self.resolvers, built_in)
         self.followed_collections = {name for webhook in self.config.webhooks.values() for name in webhook.collections}
+        self.view = RegionView()
         self.is_open = False
         self.mutations = 0
         """Rises whenever a job changes something, which only an abort can take back."""
@@ -159,15 +161,18 @@ class Store(ABC):
     def replicas(self) -> Sequence[Replica]:
         """The parts that this agent serves."""
 
-    @abstractmethod
     def applied(self) -> list[Clocks]:
         """By partition, including those of other agents."""
+        return [position.applied for position in self.view.positions]
 
-    @abstractmethod
-    def received(self) -> list[Clocks]: ...
+    def received(self) -> list[Clocks]:
+        return list(self.view.available)
 
-    @abstractmethod
-    def confirmed_erasures(self) -> dict[str, int]: ...
+    def confirmed_erasures(self) -> dict[str, int]:
+        confirmed: dict[str, int] = {}
+        for number, position in enumerate(self.view.positions):
+            confirmed.update(qualify(position.erasures, number))
+        return confirmed
 
     def delete_expired(self) -> bool:
         """Delete some documents whose time is up. Returns whether more may be due."""
@@ -176,7 +181,7 @@ class Store(ABC):
         due = self.find_by_subject(expiry.subject(0), expiry.subject(self.environment.wall_time()))
         self.prefetch(due)
         for key in due:
-            replica = self.replica(partition_of(key.id))
+            replica = self.replica(key.partition)
             replica.begin()
             replica.expire(key)
         return len(due) >= EXPIRY_BATCH

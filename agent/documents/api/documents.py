@@ -167,11 +167,7 @@ class DocumentApi:
             raise ApiError(409, "conflict", "replicas are not compared, because documents.compare_interval is 0", NO)
         worker = self._service.worker
         repair: findings.Repair = "discard" if request.discard else "send"
-
-        def request_repair() -> list[findings.Difference]:
-            return findings.request_repair(worker.engine.store, repair, request.document)
-
-        requests = await worker.submit(request_repair, Phase.WRITE)
+        requests = await worker.submit(partial(findings.request_repair, worker.engine.store, repair, request.document), Phase.WRITE)
         if request.document and not requests:
             raise ApiError(404, "not_found", f"no replica is known to lack entries that this one has of {request.document}", NO)
         return {"documents": findings.count_repairable(requests)}

@@ -17,7 +17,6 @@ from agent.documents.indexes.planner import DocumentQuery, IndexRange, Place, en
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, Rendered, responses_of
 from agent.documents.renderings import Rendering, Wanted
-from agent.documents.replica import Replica
 from agent.documents.replication.core.positions import IndexState
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import Versioned
@@ -158,18 +157,14 @@ class QueryApi:
 
     async def _wait_built(self, scan: IndexScan) -> None:
         """Also applies the received changes that are ready."""
-        worker = self._service.worker
+        on_replicas = self._service.on_replicas
         loop = asyncio.get_running_loop()
-
-        def replicas() -> list[Replica]:
-            return [worker.engine.store.replica(partition) for partition in scan.partitions]
-
         deadline = loop.time() + scan.timeout_s
-        is_due = await worker.submit(lambda: bool(backfill.pending(replicas(), scan.collection)), fresh=True)
+        is_due = await on_replicas(scan.partitions, lambda replicas: bool(backfill.pending(replicas, scan.collection)), fresh=True)
         while is_due:
             if loop.time() > deadline:
                 raise ApiError(503, "index_building", f"the indexes of collection {scan.collection} are still being built", NO)
-            is_due = await worker.submit(lambda: backfill.step(replicas(), scan.collection), Phase.WRITE)
+            is_due = await on_replicas(scan.partitions, lambda replicas: backfill.step(replicas, scan.collection), Phase.WRITE)
 
     async def _scan(self, scan: IndexScan, peer: str) -> Matches:
         wanted = scan.range

@@ -219,17 +219,17 @@ class Routes:
         """Extend a user's export or erasure to this agent's external stores, which an owner may not reach."""
         subject = check_name("subject", path_name(call))
         timeout_s = call.plan.timeout_s / 2
-        if endpoint.handler == "subjects.erase":
-            report = await self._body_of(endpoint, call)  # a refused request must erase nothing
-            await self.external.erase_local(subject, timeout_s)
-            return Reply(report)
+
+        async def dispatch() -> bytes:
+            return (await self._dispatch(endpoint, call)).body
+
         is_first_page = endpoint.handler == "subjects.export" and not call.plan.text("after")
         if is_first_page:
-            return Reply(await self.external.extend_export(subject, self._body_of(endpoint, call), timeout_s))
-        return Reply(await self._body_of(endpoint, call))
-
-    async def _body_of(self, endpoint: DocumentEndpoint, call: Call) -> bytes:
-        return (await self._dispatch(endpoint, call)).body
+            return Reply(await self.external.extend_export(subject, dispatch(), timeout_s))
+        body = await dispatch()
+        if endpoint.handler == "subjects.erase":  # only now, because a refused request must erase nothing
+            await self.external.erase_local(subject, timeout_s)
+        return Reply(body)
 
     def _partition_of(self, endpoint: DocumentEndpoint, call: Call) -> int | None:
         """None: any agent with a store can handle the request."""

@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,7 +18,6 @@ from agent.documents.erasure.ownership import is_content, owned_documents, share
 from agent.documents.keys import DocumentKey, public
 from agent.documents.queries import Rendered, render
 from agent.documents.replica import Replica
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Reader, Scanner
 from agent.documents.service import DocumentService
 from agent.documents.store import Need
@@ -121,8 +120,7 @@ class Exporter:
     async def _keys(self, partitions: list[int], subject: str, cursor: str, *, user_only: bool) -> list[DocumentKey]:
         after = tuple(cursor.split("/", 1))
         found = []
-        for start in range(0, len(partitions), STEP_PARTITIONS):
-            share = partitions[start : start + STEP_PARTITIONS]
+        for share in batched(partitions, STEP_PARTITIONS, strict=False):
             found.append(await self._service.on_replicas(share, partial(_owned, subject, user_only=user_only), fresh=True))
         found += await self._scanner.run(partitions, partial(_tagged, subject), slow=True)
         return await asyncio.to_thread(_in_order, found, after)
@@ -133,7 +131,7 @@ class Exporter:
         completed = []
         read = 0
         while queue and read < STEP_EVENTS:
-            read += queue[0].step(store.replica(partition_of(queue[0].key.id)))
+            read += queue[0].step(store.replica(queue[0].key.partition))
             if queue[0].is_complete:
                 completed.append(queue.popleft())
         return completed

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -146,29 +147,20 @@ class SubjectApi:
         self._worker = requests.service.worker
         self._engine = requests.service.worker.engine
         self._status = requests.status
-        self._forwarder = requests.forwarder
-        self._forwarder.handle(_EXPORT, self._export_part)
-        self._forwarder.handle(_ERASE, self._erase_part)
-        self._forwarder.handle(_CHECK, self._check_part)
-        self._forwarder.handle(_HAS_DATA, self._has_data_part)
-        self._forwarder.handle(_KNOWS_PERSONAS, _knows_personas)
-        self._forwarder.handle(HAS_WRITTEN, self._has_written_part)
-        serve_checks(self._forwarder, self._service)
-        serve_erasures(self._forwarder, self._service)
+        forwarder = requests.forwarder
+        forwarder.handle(_EXPORT, self._export_part)
+        forwarder.handle(_ERASE, self._erase_part)
+        forwarder.handle(_CHECK, self._check_part)
+        forwarder.handle(_HAS_DATA, self._has_data_part)
+        forwarder.handle(_KNOWS_PERSONAS, _knows_personas)
+        forwarder.handle(HAS_WRITTEN, self._has_written_part)
+        serve_checks(forwarder, self._service)
+        serve_erasures(forwarder, self._service)
 
     async def _in_steps[T](self, query: SubjectQuery, step: Callable[[list[Replica]], T], phase: Phase = Phase.READ) -> list[T]:
         """Run `step` for a few partitions at a time, so that other requests get the storage thread in between."""
-
-        def run(partitions: list[int]) -> T:
-            replicas = map(self._engine.store.replica, partitions)
-            return step(list(replicas))
-
-        results = []
-        count = STEP_PARTITIONS[phase]
-        for start in range(0, len(query.partitions), count):
-            share = query.partitions[start : start + count]
-            results.append(await self._worker.submit(partial(run, share), phase, fresh=True))
-        return results
+        shares = batched(query.partitions, STEP_PARTITIONS[phase], strict=False)
+        return [await self._service.on_replicas(share, step, phase, fresh=True) for share in shares]
 
     async def export(self, call: Call) -> Response:
         service = self._service
@@ -206,12 +198,11 @@ class SubjectApi:
     async def _scatter[T](
         self, call: Call, operation: Operation[SubjectQuery, T], subject: str, argument: str = "", *, user_only: bool = False
     ) -> list[T]:
-        deadline = self._requests.loop.time() + call.plan.timeout_s
 
         def query_for(share: list[int]) -> SubjectQuery:
             return SubjectQuery(share, subject, argument, user_only=user_only)
 
-        return await self._requests.scatter(operation, query_for, deadline)
+        return await self._requests.scatter(operation, query_for, self._requests.deadline(call))
 
     async def _export_part(self, query: SubjectQuery, peer: str) -> queries.ExportPart:
         documents: list[queries.Rendered] = []
@@ -293,13 +284,7 @@ class SubjectApi:
             for replica in replicas:
                 if not _has_request(replica, query, has_cells=self._service.residency is not None):
                     erasure.request_erasure(
-                        replica,
-                        query.subject,
-                        others,
-                        query.argument,
-                        query.time,
-                        user_only=query.user_only,
-                        repeats=query.repeats,
+                        replica, query.subject, others, query.argument, query.time, user_only=query.user_only, repeats=query.repeats
                     )
                 elif query.time is not None:  # the partition's erasure may have spared a persona
                     erasure.replay_erasure(replica, query.subject, erasure.Extent(query.time, query.user_only))

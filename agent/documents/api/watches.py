@@ -471,7 +471,7 @@ async def _with_lost_documents[ReplyT: HasBody](
 ) -> ReplyT:
     """Add a deletion for each delivered document that the store has no trace of, for the clients that ignore `restarted`."""
     listed = {document.id for document in decode_page(reply.body).documents}
-    fields = msgspec.json.decode(reply.body, type=dict[str, Raw])
+    fields = _decode_fields(reply.body)
     documents: list[object] = [*msgspec.json.decode(fields["documents"], type=list[Raw])]
     for name in sorted(set(delivered) - listed):
         stored = await read(_call_with(call.plan, {"id": name.encode()}))

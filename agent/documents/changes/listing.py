@@ -65,7 +65,7 @@ class Listing:
     def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
         self._service = service
         self._forwarder = forwarder
-        forwarder.handle(_READ, self._read)
+        forwarder.handle(_READ, lambda query, peer: read_part(service, query))
         forwarder.handle(_WAIT, self._wait)
 
     def _parse(self, cursor: str, query: FeedQuery) -> tuple[str, dict[int, int]]:
@@ -203,16 +203,13 @@ class Listing:
             for task in tasks:
                 task.cancel()
 
-    async def _read(self, query: FeedQuery, peer: str) -> FeedPart:
-        return await read_part(self._service, query)
-
     async def _wait(self, query: FeedQuery, peer: str) -> bool:
         key = DocumentKey(query.collection, query.only or query.prefix)
         with suppress(TimeoutError, NotOwnerError):
             async with asyncio.timeout(query.wait_s):
                 while True:
                     with self._service.watching(key, is_prefix=not query.only) as changed:
-                        if (part := await self._read(query, peer)).more:
+                        if (part := await read_part(self._service, query)).more:
                             break
                         query = replace(query, after=part.ends)
                         await changed.wait()

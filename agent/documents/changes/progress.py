@@ -9,10 +9,11 @@ import msgspec
 from msgspec import Struct
 
 from agent.core.clocks.vector import merge
+from agent.documents import id_scans
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry, EntryId, Kind
-from agent.documents.keys import DocumentKey
+from agent.documents.keys import DocumentKey, range_below
 from agent.documents.replica import Replica
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.stored_names import DocumentPrefix, InternalCollection
@@ -71,9 +72,7 @@ def delivered_by_webhook(replica: Replica, collection: str, configured: Containe
     With `configured`, any other webhook counts only while some replica renews its record.
     """
     prefix = record_key("", collection, replica.partition).id.partition("/")[0]
-    select = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND id >= ? AND id < ?"
-    rows = replica.query(select, COLLECTION, f"{prefix}/", f"{prefix}0")  # "0" follows "/"
-    names = [name for (name,) in rows if name.endswith(f"/{collection}")]
+    names = [name for name in id_scans.between(replica, COLLECTION, *range_below(prefix)) if name.endswith(f"/{collection}")]
     now = replica.store.environment.wall_time()
     by_webhook = {}
     for name in names:

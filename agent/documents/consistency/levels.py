@@ -24,7 +24,7 @@ from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey, public
 from agent.documents.replica import FENCES, Replica, Write
-from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH, partition_of, partition_of_origin, unapplied
+from agent.documents.replication.core.partitions import REPLICA_ID_LENGTH, partition_of_origin, unapplied
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.status import Status
@@ -273,7 +273,7 @@ class Consistency:
                     raise
 
     async def _write_claimed[T](self, key: DocumentKey, required: Requirement, write: GuardedWrite[T]) -> Versioned[T]:
-        partition = partition_of(key.id)
+        partition = key.partition
         guard = FenceGuard(self._service, partition)
         claim = Claim(f"{_register_name(key)}/claim", partition, guard.note_fences, partial(self._revoke, key, required))
 

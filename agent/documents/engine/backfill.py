@@ -1,6 +1,7 @@
 """Indexes the documents that were written before an index was declared, changed or removed. All calls block."""
 
 from collections.abc import Iterable
+from itertools import batched
 from typing import Final
 
 from agent.documents import damage, id_scans
@@ -21,8 +22,9 @@ def pending(replicas: Iterable[Replica], only: str = "") -> list[tuple[Replica, 
         if only:
             collections &= {only}
         for collection in collections:
-            revision = _indexed_up_to(replica, collection, states.get(collection))
-            if revision is not None:
+            state = states.get(collection)
+            revision = state.revision if state and state.signature == _signature(replica, collection) else 0
+            if revision is not None:  # otherwise no document is left
                 found.append((replica, collection, revision))
     return found
 
@@ -31,12 +33,6 @@ def _signature(replica: Replica, collection: str) -> str:
     """Empty if the collection has no index any more."""
     index = replica.store.indexes.get(collection)
     return index.signature if index else ""
-
-
-def _indexed_up_to(replica: Replica, collection: str, state: IndexState | None) -> int | None:
-    """None if no document is left to index."""
-    signature = _signature(replica, collection)
-    return state.revision if state and state.signature == signature else 0
 
 
 def step(replicas: Iterable[Replica], only: str = "") -> bool:
@@ -51,8 +47,8 @@ def step(replicas: Iterable[Replica], only: str = "") -> bool:
 def _index_page(replica: Replica, collection: str, after: int) -> None:
     index = replica.store.indexes.get(collection)
     rows = id_scans.changed(replica, collection, after, STEP_DOCUMENTS)
-    for start in range(0, len(rows), PREFETCH_DOCUMENTS):
-        keys = [DocumentKey(collection, name) for _, name in rows[start : start + PREFETCH_DOCUMENTS]]
+    for some in batched(rows, PREFETCH_DOCUMENTS, strict=False):
+        keys = [DocumentKey(collection, name) for _, name in some]
         covered = [key for key in keys if index and index.covers(key.id)]
         replica.store.prefetch(covered)
         for key in keys:

@@ -18,7 +18,6 @@ from agent.documents.partitions.partition import Partition
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.core.clock import EMPTY, CausalClock
 from agent.documents.replication.core.messages import Owners
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.core.positions import Clocks, Position
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.core.stability import Stability
@@ -94,7 +93,7 @@ class Collector:
         due = store.find_by_subject(expiry.ephemeral_mark(0), expiry.ephemeral_mark(cutoff))
         due += self._former.due(cutoff)
         store.prefetch(due)
-        collected = [key for key in dict.fromkeys(due) if _collect(store.owned[partition_of(key.id)], key, cutoff)]
+        collected = [key for key in dict.fromkeys(due) if _collect(store.owned[key.partition], key, cutoff)]
         return len(due) >= EXPIRY_BATCH and bool(collected)
 
 
@@ -388,10 +387,6 @@ class Engine:
     def reopen(self) -> None:
         """A job of the phase ALONE."""
         raise ReopenError("the database has changed between read-only and writable")
-
-    def reopen_server(self, index: int) -> None:
-        """A job of the phase ALONE."""
-        self.store.reopen_server(index)
 
     def open(self) -> bool:
         """Open the store, or else advance its migration by one step. Returns whether it is open. Every batch calls this."""

@@ -7,6 +7,7 @@ batches. The work is a generator that yields its cost, in units of one removed e
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -239,8 +240,7 @@ class Eraser:
 
     def _prefetched(self, keys: list[DocumentKey]) -> Iterator[DocumentKey]:
         """Yields the keys, and loads their documents several to a statement."""
-        for start in range(0, len(keys), STEP_DOCUMENTS):
-            group = keys[start : start + STEP_DOCUMENTS]
+        for group in batched(keys, STEP_DOCUMENTS, strict=False):
             self._replica.store.prefetch(group, Selection())
             yield from group
 

@@ -1,6 +1,7 @@
 """Strips removed and overwritten values from the applied changes in the log. All calls block."""
 
 from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from msgspec.msgpack import encode
@@ -52,8 +53,7 @@ def scrub_subject(replica: Replica, subject: str) -> Iterator[int]:
         yield from scrub(by_document, "(document = ? OR (document >= ? AND document < ?))", subject, *range_below(subject))
     names = [key.id for key in extension_documents(replica, subject)]
     yield len(names) // GROUP_CHANGES
-    for start in range(0, len(names), GROUP_DOCUMENTS):
-        group = names[start : start + GROUP_DOCUMENTS]
+    for group in batched(names, GROUP_DOCUMENTS, strict=False):
         yield from scrub(by_document, f"document IN ({', '.join('?' * len(group))})", *group)
 
 

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from functools import partial
 
 from agent.documents.erasure import deletion, removal
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.store import Store
 from agent.documents.stored_names import SubjectPrefix
 
@@ -13,7 +12,7 @@ def step(store: Store) -> None:
     """A job of a fresh write batch. It chooses at random, so that a long or failing removal holds up no other."""
     steps: list[Callable[[], None]] = []
     for key in store.find_by_subject(SubjectPrefix.DELETING, SubjectPrefix.DELETING):
-        steps.append(partial(deletion.step, store.replica(partition_of(key.id)), key))
+        steps.append(partial(deletion.step, store.replica(key.partition), key))
     for replica in store.replicas():
         if not replica.is_merging:
             steps += [partial(removal.resume, replica, subject) for subject in replica.erasing]

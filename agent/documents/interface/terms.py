@@ -9,6 +9,7 @@ from typing import Final, Protocol, TypeVar
 from agent.documents.crdt.entries import EntryId
 from agent.documents.damage import readable_version
 from agent.documents.engine import backfill
+from agent.documents.id_scans import Rows
 from agent.documents.indexes.definitions import CollectionIndex
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
@@ -38,12 +39,6 @@ _ENTRY_IDS: Final = (
     "SELECT origin, sequence, item FROM $entries WHERE {scope} AND collection = ? AND document = ? AND origin = ? "
     "AND sequence BETWEEN ? AND ?"
 )
-
-
-class Rows(Protocol):
-    """A replica, or a scanner's reader."""
-
-    def query(self, statement: str, *parameters: object) -> list[Row]: ...
 
 
 def _batches[T](values: list[T]) -> list[list[T]]:

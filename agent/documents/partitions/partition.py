@@ -1,6 +1,6 @@
 """One partition, as its owner holds it."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -11,16 +11,15 @@ from agent.core.clocks.vector import Vector, descends
 from agent.documents import damage
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Change, Entry, EntryId
-from agent.documents.crdt.partial import DUPLICATES_MAX, PartialDocument, Selection, duplicates_of, events_of_rows, surplus
+from agent.documents.crdt.partial import PartialDocument, Selection, events_of_rows, surplus
 from agent.documents.erasure import archive, removal
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.snapshots import install, staged_keys
-from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, Replica, decode_change, decode_entry, memory_size
-from agent.documents.replication.core.clock import EMPTY, CausalClock
-from agent.documents.replication.core.inbox import Inbox, Waiting
+from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, SEVERAL_SUBJECTS, Replica, decode_change, decode_entry, memory_size
+from agent.documents.replication.core.clock import EMPTY
+from agent.documents.replication.core.inbox import Waiting
 from agent.documents.replication.core.messages import ArchiveCut, SnapshotEnd
-from agent.documents.replication.core.partitions import origin_of, qualify
-from agent.documents.replication.core.positions import Clocks, Cut, IndexState, Position, StagedSnapshot
+from agent.documents.replication.core.positions import Cut, IndexState, Position, StagedSnapshot
 from agent.documents.storage.batches import Term, name_hash
 from agent.documents.storage.database import Database, FencedError, MergingError, ReopenError, Row, StorageError
 from agent.documents.store import JOINING
@@ -29,7 +28,6 @@ from agent.documents.stored_names import RequestPrefix
 if TYPE_CHECKING:
     from agent.documents.partitions.store import PartitionedStore
 
-INBOX_BYTES_WANTED: Final = 512 * 1024
 LOST_AFTER_S: Final = 2.0
 RETRY_FAILED_S: Final = 60.0
 EVENTS_CACHED_MAX: Final = 64
@@ -85,34 +83,24 @@ class Partition(Replica):
 
     def __init__(self, store: PartitionedStore, partition: int, position: Position) -> None:
         self.server = store.servers[position.server]
-        super().__init__(store, self.server.database, partition)
+        super().__init__(store, self.server.database, partition, position)
         self._store = store
         self.number = partition
         self.position = position
         """As last committed."""
         self.owner = position.owner
         self.server_index = position.server
-        self.revision = position.revision
-        self.clocks = dict(position.applied)
-        self.merged_at = position.merged_at
-        self.collected = position.collected
-        self.snapshots = list(position.snapshots)
         self._staged_keys: dict[int, set[DocumentKey]] = {}
         """The documents of staged snapshots, by stream. Read when a job first asks."""
-        self.inbox = Inbox()
         self.loaded: dict[DocumentKey, Loaded] = {}
         """The current batch's documents."""
         self.requests: dict[tuple[DocumentKey, str], list[Change]] = {}
         """The current batch's idempotency keys. Those in `checked` include the stored changes."""
         self.checked: set[tuple[DocumentKey, str]] = set()
         self._indexes = _current_index_states(position, store)
-        self._received = dict(position.received())
-        self._log_end = position.log_end
         self._erasures = position.erasures
         self._unscrubbed = set(position.unscrubbed)
         self._erased_at = position.log_end
-        self._recent: list[tuple[int, bytes, Change]] = []
-        """The end of the log, from which senders that keep up are served."""
         self._named: dict[tuple[str, str], int] = {}
         """By origin and collection, how much of the region's view this owner's changes have named as dependencies."""
         staged = {snapshot.end.stream for snapshot in self.snapshots}
@@ -155,13 +143,13 @@ class Partition(Replica):
             self._unscrubbed.clear()
             if not self.erasing:
                 self._erasures = self.clock(ERASURES).seen
-        ahead = {name: clock for name, clock in self._received.items() if clock != self.clocks.get(name)}
+        ahead = {name: clock for name, clock in self.received.items() if clock != self.clocks.get(name)}
         self.position = Position(
             self.position.number + 1,
             self.owner,
             self.server_index,
             self.revision,
-            self._log_end,
+            self.log_end,
             dict(self.clocks),
             ahead,
             self.inbox.start,
@@ -242,9 +230,6 @@ class Partition(Replica):
             self._store.prefetch([key], wanted)
         return self._partial(key)
 
-    def can_load_in_parts(self, document: Document) -> bool:
-        return len(duplicates_of(document)) <= DUPLICATES_MAX
-
     def events_before(self, key: DocumentKey, event: Entry, count: int) -> list[list[Entry]]:
         if not isinstance(self._partial(key), PartialDocument):
             return super().events_before(key, event, count)
@@ -272,11 +257,8 @@ class Partition(Replica):
         loaded = self.find(key)
         return super().version(key) if loaded is None else loaded.version
 
-    def is_settled(self, key: DocumentKey) -> bool:
-        return not self.snapshots and key not in self.inbox.documents
-
-    def _requests(self, key: DocumentKey, request: str) -> list[Change]:
-        return self.requests.get((key, request), []) if (key, request) in self.checked else super()._requests(key, request)
+    def changes_of_request(self, key: DocumentKey, request: str) -> list[Change]:
+        return self.requests.get((key, request), []) if (key, request) in self.checked else super().changes_of_request(key, request)
 
     def _save(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], conflicts: int) -> None:
         rows = self.server.rows
@@ -322,39 +304,7 @@ class Partition(Replica):
         others = {name: other for name, other in self._indexes.items() if name != collection}
         self._indexes = others if state is None else {**others, collection: state}
 
-    def _set_clock(self, collection: str, clock: CausalClock) -> None:
-        if collection not in self.clocks and collection in self._store.indexes:
-            self.set_index_state(collection, IndexState(self._store.indexes[collection].signature, None))
-        super()._set_clock(collection, clock)
-
     # -- the log
-
-    @property
-    def origin(self) -> str:
-        return origin_of(self._store.id, self.number)
-
-    @property
-    def received(self) -> Clocks:
-        return self._received
-
-    @property
-    def log_end(self) -> int:
-        return self._log_end
-
-    @property
-    def waiting_from(self) -> int:
-        return self.inbox.start or self._log_end + 1
-
-    @property
-    def congestion(self) -> float:
-        return self.inbox.size / INBOX_BYTES_WANTED
-
-    @property
-    def is_installing(self) -> bool:
-        return bool(self.snapshots) and self.snapshots[0].is_installing
-
-    def qualify(self, origin: str) -> str:
-        return next(iter(qualify({origin: 0}, self.number)))
 
     def _dependencies(self, collection: str) -> dict[str, int]:
         if collection == ERASURES:
@@ -367,26 +317,17 @@ class Partition(Replica):
         self._append(change, data)
 
     def _append(self, change: Change, data: bytes) -> None:
-        self._log_end += 1
-        self._received[change.collection] = self._received.get(change.collection, EMPTY).advance(change)
-        self._recent.append((self._log_end, data, change))
-        self.server.rows.changes.append((self.number, *self._log_row(self._log_end, change, data)))
+        self.log_end += 1
+        self.received[change.collection] = self.received.get(change.collection, EMPTY).advance(change)
+        self._recent.append((self.log_end, data, change))
+        key = DocumentKey(change.collection, change.document)
+        subjects = {entry.subject for entry in change.adds if entry.subject >= " "}  # internal ones start with a control character
+        subject = SEVERAL_SUBJECTS if len(subjects) > 1 else next(iter(subjects), None)
+        row: Row = self.number, self.log_end, *key, change.origin, change.sequence, change.request, subject, self.database.now(), data
+        self.server.rows.changes.append(row)
         self.server.rows.size += len(data)
         if change.request:
-            self.requests.setdefault((DocumentKey(change.collection, change.document), change.request), []).append(change)
-
-    def has_in_memory(self, after: int) -> bool:
-        return bool(self._recent) and after + 1 >= self._recent[0][0]
-
-    def read_log(self, after: int, limit: int) -> Sequence[tuple[int, bytes | None, Change | None]]:
-        if self.has_in_memory(after):
-            start = after + 1 - self._recent[0][0]
-            return self._recent[start : start + limit]
-        return super().read_log(after, limit)
-
-    def rewrite_change(self, position: int, data: bytes) -> None:
-        super().rewrite_change(position, data)
-        self._recent = []
+            self.requests.setdefault((key, change.request), []).append(change)
 
     def forget_recent(self) -> None:
         """Free the memory of an earlier batch's changes. Those of the current batch have yet to be sent."""
@@ -410,14 +351,14 @@ class Partition(Replica):
 
     def accept(self, change: Change, data: bytes) -> None:
         self._append(change, data)
-        self.inbox.add(Waiting(change, self._log_end, len(data), self.database.now()))
+        self.inbox.add(Waiting(change, self.log_end, len(data), self.database.now()))
         self._store.on_received(DocumentKey(change.collection, change.document))
 
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
-        self.snapshots.append(StagedSnapshot(end, chunks, self._log_end, dict(self._received), self.database.now()))
+        self.snapshots.append(StagedSnapshot(end, chunks, self.log_end, dict(self.received), self.database.now()))
         self._staged_keys.pop(end.stream, None)
         for collection, clock in end.clocks.items():
-            self._received[collection] = self._received.get(collection, EMPTY).join(clock)
+            self.received[collection] = self.received.get(collection, EMPTY).join(clock)
         self._store.on_received(None)
 
     def discard_orphaned_chunks(self) -> None:
@@ -549,7 +490,7 @@ class Partition(Replica):
         self._store.mutations += 1
         self.revision = max(self.revision, cut.revision)  # a later copy of a record must have a higher one
         self.clocks[ERASURES] = self.clock(ERASURES).join(cut.clock)
-        self._received[ERASURES] = self._received.get(ERASURES, EMPTY).join(cut.clock)
+        self.received[ERASURES] = self.received.get(ERASURES, EMPTY).join(cut.clock)
         self.installs += 1
 
     def due_for_erasure(self, key: DocumentKey, document: Document) -> list[Entry]:
@@ -559,4 +500,4 @@ class Partition(Replica):
         removal.carry_out(self, subject, before)
         if self.inbox:  # the removals of the record's author may still be waiting
             self._unscrubbed.add(subject)
-            self._erased_at = self._log_end
+            self._erased_at = self.log_end

@@ -5,7 +5,7 @@ snapshot's documents wait, so that nobody reads an effect without its cause or b
 """
 
 from collections.abc import Iterator
-from itertools import groupby, islice
+from itertools import batched, groupby
 from typing import Final
 
 from msgspec import Struct
@@ -13,7 +13,7 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.core.clocks.hybrid import make
 from agent.core.clocks.vector import Vector, descends
-from agent.documents import damage
+from agent.documents import damage, id_scans
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import is_covered
 from agent.documents.erasure.recent import SKEW_S
@@ -27,7 +27,6 @@ from agent.documents.stored_names import DocumentPrefix
 
 PREFETCH_DOCUMENTS: Final = 256
 _decode_states = Decoder(list[DocumentState]).decode
-_SELECT_ERASED: Final = "SELECT id FROM $documents WHERE {scope} AND collection = ? AND revision > 0 AND revision > ?"
 _CHUNK: Final = "WHERE {scope} AND stream = ? AND number = ?"
 
 
@@ -122,7 +121,7 @@ def install(
         if collection == staged.next_collection:
             replica.clocks[collection] = before
         elif collection == ERASURES:
-            erased = _to_acknowledge(replica) if is_blank else _erased_after(replica, revision)
+            erased = _to_acknowledge(replica) if is_blank else id_scans.changed_after(replica, ERASURES, revision)
             for subject in erased:
                 replica.on_erasure(subject, before.seen)
     discard_chunks(replica, end.stream, chunks[: staged.chunks_read])
@@ -131,7 +130,7 @@ def install(
         replica.execute(f"UPDATE $snapshot_chunks SET data = ? {_CHUNK}", encode(staged.rest_of_chunk), end.stream, remaining[0])
     if not remaining:
         if began_at is not None and not is_blank:  # an earlier step has merged the erasures
-            erased = _erased_after(replica, began_at)
+            erased = id_scans.changed_after(replica, ERASURES, began_at)
         _finish(replica, end, erased)
     return remaining
 
@@ -144,10 +143,6 @@ def _is_known_erasure(state: DocumentState, seen: Vector) -> bool:
     is_record = state.collection == ERASURES and not state.document.startswith(DocumentPrefix.INTERNAL)
     has_entries = bool(state.entries or state.unchanged)
     return is_record and has_entries and all(is_covered(entry, seen) for entry in state.entries)
-
-
-def _erased_after(replica: Replica, revision: int) -> list[str]:
-    return [subject for (subject,) in replica.query(_SELECT_ERASED, ERASURES, revision)]
 
 
 def _to_acknowledge(replica: Replica) -> list[str]:
@@ -169,7 +164,7 @@ def _as_new(replica: Replica, states: Iterator[DocumentState]) -> Iterator[Docum
 
 def _prefetched(replica: Replica, states: Iterator[DocumentState]) -> Iterator[DocumentState]:
     """Load our own copies with one statement for many documents."""
-    while some := list(islice(states, PREFETCH_DOCUMENTS)):
+    for some in batched(states, PREFETCH_DOCUMENTS, strict=False):
         replica.store.prefetch(DocumentKey(state.collection, state.document) for state in some)
         for state in some:
             key = DocumentKey(state.collection, state.document)

@@ -18,7 +18,7 @@ from agent.documents.partitions import former_ids, restrictions
 from agent.documents.partitions.partition import Loaded, Partition, decode_position
 from agent.documents.partitions.server import Server
 from agent.documents.replica import ERASURES, Replica, decode_change, decode_entry, decode_version, may_repeat
-from agent.documents.replication.core.partitions import PARTITIONS, partition_of, qualify
+from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.documents.replication.core.positions import Clocks, Position
 from agent.documents.replication.core.region_view import RegionView
 from agent.documents.storage.batches import Found, Lookup
@@ -80,7 +80,6 @@ class PartitionedStore(Store):
         self.servers = [Server(database) for database in environment.databases]
         self.down: dict[int, str] = {}
         """Why each of the further servers cannot be reached. Their partitions keep their last known positions."""
-        self.view = RegionView()
         self._last_seen: list[Position] = []
         self.owned: dict[int, Partition] = {}
         self.dirty: list[Partition] = []
@@ -545,12 +544,6 @@ class PartitionedStore(Store):
         """Whether `received` counts a snapshot that is not in the tables yet."""
         return any(self.view.ready_snapshots)
 
-    def applied(self) -> list[Clocks]:
-        return [position.applied for position in self.view.positions]
-
-    def received(self) -> list[Clocks]:
-        return list(self.view.available)
-
     def readable(self) -> list[Clocks]:
         """Like `received`, without the snapshots that are still being merged. Scans do not find their documents yet."""
         view = self.view
@@ -588,12 +581,6 @@ class PartitionedStore(Store):
                 select += " AND substr(document, 1, 1) != ? LIMIT ?"
                 found += map(DocumentKey._make, server.query(select, first, last, skipped_prefix, EXPIRY_BATCH))
         return found
-
-    def confirmed_erasures(self) -> dict[str, int]:
-        confirmed: dict[str, int] = {}
-        for number, position in enumerate(self.view.positions):
-            confirmed.update(qualify(position.erasures, number))
-        return confirmed
 
 
 def _need_of(change: Change) -> Need:

@@ -4,6 +4,7 @@ from collections.abc import Generator, Iterator
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from agent.documents.damage import DAMAGE
@@ -43,8 +44,7 @@ def _rows_of_documents(reader: Database, partitions: list[int], subject: str) ->
 def _row_pages(reader: Database, partitions: list[int]) -> Iterator[list[Row]]:
     yield from archive.row_pages(reader.query)
     subjects = reader.query(f"SELECT DISTINCT id FROM @partition_documents WHERE {archive.records_of(partitions)}")
-    for start in range(0, len(subjects), archive.PAGE_ROWS):
-        page = subjects[start : start + archive.PAGE_ROWS]
+    for page in batched(subjects, archive.PAGE_ROWS, strict=False):
         yield [row for (subject,) in page for row in _rows_of_documents(reader, partitions, subject)]
 
 

@@ -11,6 +11,7 @@ An entry ID can occur in both branches, so a replica must reissue its branch bef
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -79,9 +80,7 @@ def find(replica: Replica, theirs: list[LogSample]) -> list[Fork]:
 
 
 def _look_up(replica: Replica, sequences: Mapping[Source, int]) -> Iterator[Change]:
-    wanted = list(sequences.items())
-    for start in range(0, len(wanted), LOOKUPS_PER_STATEMENT):
-        group = wanted[start : start + LOOKUPS_PER_STATEMENT]
+    for group in batched(sequences.items(), LOOKUPS_PER_STATEMENT, strict=False):
         select = " UNION ALL ".join([_CHANGES + "sequence = ?"] * len(group))
         parameters = [value for source, sequence in group for value in (source.collection, source.origin, sequence)]
         for (data,) in replica.query(select, *parameters):
@@ -137,14 +136,14 @@ def _reissue(replica: Replica, change: Change, fork: Fork, shared: int) -> None:
         return
     copies = [_with_unique_key(replica, key, entry, fork, shared) for entry in remaining]
     erasures_before = replica.clock(ERASURES).seen
-    edit = partial(_replace_entries, remaining, copies)
+    edit = partial(replace_entries, remaining, copies)
     replica.write(key, Write(edit, request=request, stamp=change.stamp, unlimited=True, repeated_removes=removes))
     replica.store.stats.reissued_changes += 1
     if key.collection == ERASURES:  # acknowledgements name a request by its entry's ID, so the copy needs new ones
         replica.on_erasure(key.id, erasures_before)
 
 
-def _replace_entries(entries: list[Entry], copies: list[Entry], editor: Editor) -> None:
+def replace_entries(entries: list[Entry], copies: list[Entry], editor: Editor) -> None:
     editor.drop(entries)
     for copy in copies:
         editor.copy(copy)

@@ -125,7 +125,7 @@ class Network:
         A region that drops out of gossip keeps its last hubs, so that the loss of a gateway does not stop replication.
         """
         own = self.name
-        home = region_of(self.name)
+        home = region_of(own)
         agents = {}
         for region, named in endpoints.items():
             for name, at in named.items():

@@ -273,7 +273,7 @@ class PartitionedReplicator(Replicator):
         if not self.active:
             store.owned[0].begin()  # only the owner of partition 0 can commit this term
             ((term, saved),) = store.query("SELECT term, roster FROM @replicator")
-            self._begin_term(term, self._load_roster(saved))
+            self._begin_term(term, saved)
             store.execute("UPDATE @replicator SET term = ?", self._term)
             self.active = self.knows_roster = True
             self._heard_at = dict.fromkeys(self.links, now)
@@ -294,7 +294,7 @@ class PartitionedReplicator(Replicator):
         """What counts towards being in sync with the other replicas."""
         if self._store.has_snapshots_to_install:
             return combine(self._store.readable())
-        return self._received_clocks()
+        return self._store.view.combined()
 
     def receive(self, name: str, message: PartitionMessages | Report | RegionState) -> None:
         store = self._store

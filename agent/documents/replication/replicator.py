@@ -52,14 +52,8 @@ class Replicator:
         """Queue the request in the database, because another agent may be the leader."""
         self._store.execute("INSERT INTO @retirements VALUES (?)", replica_id)
 
-    def _received_clocks(self) -> Clocks:
-        """Of the whole replica."""
-        return self._store.view.combined()
-
-    def _load_roster(self, saved: bytes) -> dict[str, KnownReplica]:
-        return _decode_roster(saved) if saved else {}
-
-    def _begin_term(self, term: int, replicas: dict[str, KnownReplica]) -> None:
+    def _begin_term(self, term: int, saved_roster: bytes) -> None:
+        replicas = _decode_roster(saved_roster) if saved_roster else {}
         now = self._store.database.now()
         # Times from an earlier term may come from another clock.
         self.roster = Roster({name: KnownReplica(known.progress, now, now) for name, known in replicas.items()})
@@ -125,13 +119,14 @@ class Replicator:
 
     def complete_before(self, now: float) -> float:
         """Before which time we hold the other replicas' changes, in every collection that this region may store."""
-        allows = self._store.config.allows
-        region = self._store.region
-        times = [now]
-        for known in self.roster.active():
-            times.append(known.synced_at)
-            times += (at for name, at in known.behind.items() if allows(name, region))
-        return min(times)
+        return min([now, *map(self._synced_at, self.roster.active())])
+
+    def _synced_at(self, known: KnownReplica) -> float:
+        behind = [at for name, at in known.behind.items() if self._may_store(name)]
+        return min([known.synced_at, *behind])
+
+    def _may_store(self, collection: str) -> bool:
+        return self._store.config.allows(collection, self._store.region)
 
     def has_caught_up_with(self, replica_ids: set[str]) -> bool:
         """Whether this store holds what each of these replicas had when they met."""
@@ -154,24 +149,20 @@ class Replicator:
         return self._has_synced(known, self._confirmed_at.setdefault(known.progress.replica, store.database.now()))
 
     def _has_synced(self, known: KnownReplica, since: float = 0.0) -> bool:
-        allows = self._store.config.allows
-        region = self._store.region
-        return known.synced_at > since and all(at > since for name, at in known.behind.items() if allows(name, region))
+        return self._synced_at(known) > since
 
     def _holds(self, progress: Progress, clocks: Clocks) -> bool:
-        allows = self._store.config.allows
-        region = self._store.region
-        allowed = [name for name in progress.heads if allows(name, region)]
+        allowed = filter(self._may_store, progress.heads)
         return all(descends(clocks.get(name, EMPTY).seen, progress.heads[name]) for name in allowed)
 
-    def _progress(self, *, is_complete: bool = True) -> list[Progress]:
+    def _progress(self, *, is_complete: bool) -> list[Progress]:
         """Our own progress, and the latest that we know of every other replica.
 
         An echo promises that the heads cover every write from before that beat. Only a store that has read them all since may send one.
         """
         store = self._store
         others = [known.progress for known in self.roster.active()]
-        clocks = self._received_clocks()
+        clocks = store.view.combined()
         now = store.database.now()
         own = Progress(
             store.id,

@@ -145,11 +145,8 @@ def _split(dsn: str) -> list[str]:
         lists["port"] *= count
     if count == 1 or any(len(values) != count for values in lists.values()):
         return [dsn]  # libpq reports lists of different lengths
-    addresses = []
-    for index in range(count):
-        one_host = {name: values[index] for name, values in lists.items()}
-        addresses.append(make_conninfo(dsn, **one_host))
-    return addresses
+    hosts = [{name: values[index] for name, values in lists.items()} for index in range(count)]
+    return [make_conninfo(dsn, **host) for host in hosts]
 
 
 def with_defaults(dsn: str) -> str:

@@ -105,12 +105,11 @@ class ErasedUsers:
                 backoff.reset()
                 continue
             except ApiError, TimeoutError:
-                delay_s = backoff.next_s()
+                pass
             except Exception:
                 self._log.error("documents_request_failed", text=traceback.format_exc())
-                delay_s = backoff.next_s()
             self.loaded.set()
-            await asyncio.sleep(delay_s)
+            await asyncio.sleep(backoff.next_s())
 
     async def _follow(self) -> None:
         query = ErasuresQuery(self._cursor, time.time() - self._keep_s, waits=self.loaded.is_set())

@@ -19,7 +19,7 @@ from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import peer_name
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
-from agent.documents.storage.database import Database, ReadOnlyError, RefusedError, StorageError
+from agent.documents.storage.database import ReadOnlyError, RefusedError, StorageError
 from agent.documents.storage.formats import FORMAT
 from agent.documents.store import DEPARTURE, FAILOVER, JOINING, NotOwnerError
 from agent.documents.stored_names import FlagPrefix
@@ -54,12 +54,8 @@ def stored_bytes(store: PartitionedStore) -> int:
 
     The size of the tables and indexes on the servers that work. Call it on the storage thread.
     """
-    return sum(_size_of(server.database) for index, server in enumerate(store.servers) if index not in store.down)
-
-
-def _size_of(database: Database) -> int:
-    ((size,),) = database.query(_POSTGRES if database.shared else _SQLITE)
-    return int(size)
+    databases = [server.database for index, server in enumerate(store.servers) if index not in store.down]
+    return sum(int(database.query(_POSTGRES if database.shared else _SQLITE)[0][0]) for database in databases)
 
 
 class Upkeep:
@@ -241,7 +237,7 @@ class Upkeep:
             except StorageError:
                 service.stats.storage_errors += 1
             else:
-                await self._worker.submit(partial(self._engine.reopen_server, index), Phase.ALONE)
+                await self._worker.submit(partial(self._engine.store.reopen_server, index), Phase.ALONE)
 
     async def _retry_writing(self) -> None:
         database = self._service.database
@@ -349,7 +345,7 @@ class Upkeep:
     async def _delete_expired(self) -> None:
         is_due = self._service.state.leads or bool(self._service.state.owned)
         while is_due:
-            is_due = await self._worker.submit(lambda: self._engine.store.delete_expired(), Phase.WRITE, fresh=True)
+            is_due = await self._worker.submit(self._engine.store.delete_expired, Phase.WRITE, fresh=True)
 
     async def _collect(self) -> None:
         is_due = bool(self._service.state.owned)

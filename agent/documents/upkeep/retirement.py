@@ -20,30 +20,21 @@ from agent.runtime.ticks import until_tick
 INTERVAL_S: Final = 2.0
 
 
-class RegionRetirement:
-    def __init__(self, service: DocumentService, status: Status, retired_regions: Callable[[], Awaitable[set[str]]]) -> None:
-        self._service = service
-        self._status = status
-        self._retired_regions = retired_regions
+async def retire_closed_regions(service: DocumentService, status: Status, retired_regions: Callable[[], Awaitable[set[str]]]) -> None:
+    """Runs until cancelled. The replica's leader queries the global group, and only while a replica is lost."""
+    loop = asyncio.get_running_loop()
+    while True:
+        await asyncio.sleep(until_tick(loop.time(), INTERVAL_S))
+        if not service.state.leads or not _lost_elsewhere(service, status):
+            continue
+        with suppress(ApiError, NotOwnerError, TimeoutError):
+            regions = await retired_regions()
+            for lost in _lost_elsewhere(service, status):
+                if lost.region in regions:
+                    await service.worker.submit(partial(service.worker.engine.replicator.retire, lost.replica), Phase.WRITE)
+                    service.log.info("documents_replica_retired", replica=lost.replica, peer_region=lost.region)
 
-    async def run(self) -> None:
-        """Runs until cancelled. The replica's leader queries the global group, and only while a replica is lost."""
-        loop = asyncio.get_running_loop()
-        while True:
-            await asyncio.sleep(until_tick(loop.time(), INTERVAL_S))
-            if self._service.state.leads and self._lost_elsewhere():
-                with suppress(ApiError, NotOwnerError, TimeoutError):
-                    await self._retire_in(await self._retired_regions())
 
-    def _lost_elsewhere(self) -> list[Progress]:
-        lost = filter(self._status.is_lost, self._service.replicas)
-        return [known.progress for known in lost if known.progress.region != self._service.region]
-
-    async def _retire_in(self, regions: set[str]) -> None:
-        for lost in self._lost_elsewhere():
-            if lost.region in regions:
-                await self._service.worker.submit(partial(self._retire, lost.replica), Phase.WRITE)
-                self._service.log.info("documents_replica_retired", replica=lost.replica, peer_region=lost.region)
-
-    def _retire(self, replica: str) -> None:
-        self._service.worker.engine.replicator.retire(replica)
+def _lost_elsewhere(service: DocumentService, status: Status) -> list[Progress]:
+    lost = filter(status.is_lost, service.replicas)
+    return [known.progress for known in lost if known.progress.region != service.region]

@@ -120,9 +120,9 @@ class DocumentsFeature(Feature):
         self._spawn(self._upkeep.run())
         if global_state := agent.get(GLOBAL_STATE):
             from agent.consensus.state.retired_regions import RetiredRegions
-            from agent.documents.upkeep.retirement import RegionRetirement
+            from agent.documents.upkeep.retirement import retire_closed_regions
 
-            self._spawn(RegionRetirement(service, status, RetiredRegions(global_state).names).run())
+            self._spawn(retire_closed_regions(service, status, RetiredRegions(global_state).names))
         if config.webhooks:
             from agent.roleplay.events.service import Webhooks
 

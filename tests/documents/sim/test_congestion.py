@@ -5,7 +5,7 @@ from base64 import b85encode
 from msgspec.msgpack import encode
 
 from agent.documents.keys import DocumentKey
-from agent.documents.partitions.partition import INBOX_BYTES_WANTED
+from agent.documents.replica import INBOX_BYTES_WANTED
 from agent.documents.replication.core.messages import PartitionMessages
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.sender import WINDOW_BYTES

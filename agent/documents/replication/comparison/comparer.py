@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import physical_ms
 from agent.documents import damage
-from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry
 from agent.documents.erasure.ownership import is_content, owns, share_of
 from agent.documents.erasure.records import Extent, erasure_state, extents_of
@@ -30,6 +29,7 @@ from agent.documents.replication.comparison.checksums import PagePair, checksum
 from agent.documents.replication.comparison.findings import Difference
 from agent.documents.replication.core.messages import ChecksumRequest, Checksums, ComparisonMessage, Differing, Owners, PartitionMessages
 from agent.documents.replication.core.roster import Roster
+from agent.documents.replication.forks import replace_entries
 from agent.documents.replication.streams import region_of
 from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING
@@ -63,7 +63,7 @@ def repair(replica: Replica, key: DocumentKey, unshared: set[bytes], *, discards
         copies = [] if discards else group
         request = f"{RequestPrefix.REISSUE}{replica.origin}.{replica.log_end}"
         with damage.left_out(replica, key):
-            replica.write(key, Write(partial(_replace, group, copies), request=request, stamp=0, unlimited=True))
+            replica.write(key, Write(partial(replace_entries, group, copies), request=request, stamp=0, unlimited=True))
 
 
 def count_unsendable(replica: Replica, key: DocumentKey, unshared: set[bytes]) -> int:
@@ -120,12 +120,6 @@ def _names_in(key: DocumentKey) -> set[str]:
     segments = public(key.id).split("/")
     prefixes = ("/".join(segments[:end]) for end in range(1, len(segments) + 1))
     return {*segments, *map(unquote, segments), *prefixes, persona_subject(segments[0])}
-
-
-def _replace(entries: list[Entry], copies: list[Entry], editor: Editor) -> None:
-    editor.drop(entries)
-    for copy in copies:
-        editor.copy(copy)
 
 
 class Counterpart(NamedTuple):
