@@ -176,7 +176,7 @@ _SERVICE.counter(
     by="consistency",
 )
 _SERVICE.counter(
-    "pilotfish_consensus_reads_failed", "Failed global state reads", lambda consensus: sorted(consensus.reader.failed.items()), by="reason"
+    "pilotfish_consensus_reads_failed", "Failed state reads", lambda consensus: sorted(consensus.reader.failed.items()), by="reason"
 )
 _SERVICE.counter(
     "pilotfish_consensus_member_changes",

@@ -337,6 +337,8 @@ def test_lone_agent_serves_and_disabled_cluster_is_not_imported() -> None:
     assert set(json.loads(done.stdout.replace("'", '"'))) == {
         "agent.cluster",
         "agent.cluster.config",
+        "agent.cluster.network",
+        "agent.cluster.network.config",
         "agent.consensus",
         "agent.consensus.hierarchy",
         "agent.consensus.hierarchy.config",
