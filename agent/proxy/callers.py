@@ -3,12 +3,8 @@
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, Origin
 from agent.proxy.exchange import Exchange
+from agent.proxy.http.gateways import is_local
 from agent.proxy.plugins.changes import Decision
-
-
-def is_local(client: bytes) -> bool:
-    """Return whether the client is on this host. An empty address means a Unix socket."""
-    return not client or client.startswith(b"127.") or client == b"::1"
 
 
 def is_from_pod(exchange: Exchange) -> bool:

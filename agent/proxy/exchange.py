@@ -58,15 +58,6 @@ class Source(ResponseSink):
         """Called when the reader's client disconnects."""
         raise NotImplementedError
 
-    def on_request_writable(self) -> None:
-        """A fill's request has no body."""
-
-    def on_connected(self) -> None:
-        """A fill is never a tunnel."""
-
-    def on_upstream_eof(self) -> None:
-        """A fill is never a tunnel."""
-
 
 class OtherVersion:
     """The service `name`, which a request can reach from its `first` destination. `resend` forwards it there, with its body so far."""
@@ -221,8 +212,7 @@ class Exchange(Reply):
     def on_request_body(self, piece: bytes) -> None:
         self.body_bytes += len(piece)
         if self.body_bytes_max and self.limited_size(piece) > self.body_bytes_max:
-            self.cancel_upstream()
-            self.fail(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {self.body_bytes_max} bytes"))
+            self.withhold(Failure(413, flags.BODY_TOO_LARGE, f"body of more than {self.body_bytes_max} bytes"))
             return
         check = self.body_check
         if check is not None and not check(self, piece):
@@ -469,8 +459,7 @@ class Exchange(Reply):
 
     def _switch_protocols(self, head: ResponseHead) -> None:
         if not self.head.upgrade or not self.connection.body_complete:
-            self.cancel_upstream()
-            self.fail(Failure(502, flags.UPSTREAM_PROTOCOL_ERROR, "the upstream switched protocols without being asked to"))
+            self.withhold(Failure(502, flags.UPSTREAM_PROTOCOL_ERROR, "the upstream switched protocols without being asked to"))
             return
         self.status = 101
         lines = [head.status_line]
@@ -601,8 +590,7 @@ class Exchange(Reply):
     def _deadline_passed(self) -> None:
         self.timer = None
         if not self.over and not self.answered:
-            self.cancel_upstream()
-            self.fail(Failure(504, flags.DEADLINE, "the client's deadline passed before the upstream answered"))
+            self.withhold(Failure(504, flags.DEADLINE, "the client's deadline passed before the upstream answered"))
 
     def reauthorize(self) -> None:
         """End a WebSocket or stream in flight whose caller the current rules deny."""

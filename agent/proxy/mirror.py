@@ -216,9 +216,6 @@ class MirrorRequest(ResponseSink):
             if limiter.shared and path.shared_limits is not None:
                 path.shared_limits.charge(limiter, key, tokens, NO_HOLD)
 
-    def on_informational(self, head: ResponseHead) -> None:
-        """Dropped."""
-
     def on_response(self, head: ResponseHead) -> None:
         if self._buckets and head.status < 300:
             from agent.proxy.inference.core.response_meter import meter_for
@@ -229,9 +226,6 @@ class MirrorRequest(ResponseSink):
         if self._meter is not None:
             self._meter.feed(piece)
 
-    def on_flush(self) -> None:
-        """Nothing is buffered."""
-
     def on_end(self, trailers: list[Field]) -> None:
         self._over()
 
@@ -240,12 +234,3 @@ class MirrorRequest(ResponseSink):
 
     def on_failed(self, failure: Failure) -> None:
         self._over()
-
-    def on_request_writable(self) -> None:
-        """The whole body was already passed to `Forward`."""
-
-    def on_connected(self) -> None:
-        """Never a tunnel."""
-
-    def on_upstream_eof(self) -> None:
-        """Never a tunnel."""

@@ -5,8 +5,8 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from agent.proxy.callers import is_local
 from agent.proxy.datapath import DataPath, RoutePolicy
+from agent.proxy.http.gateways import is_local
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service, TrafficPolicy
 from agent.proxy.routing.endpoint import EndpointSpec
@@ -14,8 +14,7 @@ from agent.proxy.routing.table import RouteTable
 from agent.proxy.telemetry.counters import INBOUND
 from agent.proxy.upstream.connection import UpstreamConnection
 from agent.proxy.upstream.dialer import Dialer
-from agent.proxy.upstream.pinned_pool import PinnedPool
-from agent.proxy.upstream.pool import Pool
+from agent.proxy.upstream.pool import PinnedPool, Pool
 
 PASSTHROUGH_MAX: Final = 1024
 

@@ -15,11 +15,12 @@ from agent.core.placement.slots import SLOTS
 from agent.core.tally import GROUPS, KEYLESS
 from agent.proxy import flags
 from agent.proxy.cache.lookup import Lookup, start_forward
-from agent.proxy.callers import caller_of, first_destination, is_from_pod, is_local
+from agent.proxy.callers import caller_of, first_destination, is_from_pod
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.destination import Destination, keyed_draw, take_limits
 from agent.proxy.exchange import Exchange, OtherVersion
 from agent.proxy.http.forwarding import has_passed_more_than
+from agent.proxy.http.gateways import is_local
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, ListenerContext, RequestPlan
 from agent.proxy.mirror import copy_request
 from agent.proxy.plugins.body_checks import BodyChecks
@@ -34,8 +35,7 @@ from agent.proxy.routing.endpoint import hash_of
 from agent.proxy.routing.keys import hash_source
 from agent.proxy.routing.state_ids import query_session_of
 from agent.proxy.routing.table import RouteTable, RouteTarget
-from agent.proxy.shards.ownership import refuse_unless_owner
-from agent.proxy.shards.relay import take_over_client, try_defer, try_relay_on_arrival
+from agent.proxy.shards.relay import refuse_unless_owner, take_over_client, try_defer, try_relay_on_arrival
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
@@ -335,7 +335,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
     if target.rewrite is not None and exchange.rewritten is None:
         exchange.rewritten = target.rewrite.apply(head.target, head.authority)
     if head.method == b"CONNECT":
-        start_forward(exchange, policy, [], strip_conditionals=False)
+        start_forward(exchange, policy)
         return
     if exchange.connection.private is not None:
         _bypass_cache(exchange, target, policy)
@@ -358,7 +358,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
         if exchange.record is not None:
             note_lookup(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
         exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
-    start_forward(exchange, policy, [], strip_conditionals=False)
+    start_forward(exchange, policy)
 
 
 def _bypass_cache(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> None:
@@ -369,7 +369,7 @@ def _bypass_cache(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) 
         exchange.cache_status = b"pilotfish; fwd=bypass"
         if exchange.record is not None:
             note_lookup(exchange.record, exchange.started, "the connection is authenticated with NTLM or Negotiate", "RFC 4559 6")
-    start_forward(exchange, policy, [], strip_conditionals=False)
+    start_forward(exchange, policy)
 
 
 def _try_await_discovery(exchange: Exchange) -> bool:

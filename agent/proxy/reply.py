@@ -211,7 +211,6 @@ class Reply(ResponseSink):
         if kind == LENGTH or (kind == NO_BODY and head.content_length >= 0):
             framing = FRAME_LENGTH
         elif kind == NO_BODY:
-            framing = FRAME_NONE
             if head.status >= 200 and head.status not in (204, 304) and method != b"HEAD":
                 framing = FRAME_LENGTH
         elif kind == CHUNKED or kind == UNTIL_CLOSE:

@@ -34,11 +34,13 @@ class Failure:
 
 
 class ResponseSink:
-    """Receives a response. The call order is informational*, then either response, body* and end or abort, or failed alone."""
+    """Receives a response. The call order is informational*, then either response, body* and end or abort, or failed alone.
+
+    By default it ignores 1xx responses, flushes, backpressure and tunnels, as a sink without a client does.
+    """
 
     def on_informational(self, head: ResponseHead) -> None:
         """A 1xx other than 101."""
-        raise NotImplementedError
 
     def on_response(self, head: ResponseHead) -> None:
         """The final head."""
@@ -50,7 +52,6 @@ class ResponseSink:
 
     def on_flush(self) -> None:
         """No more data is available for now: send any buffered output."""
-        raise NotImplementedError
 
     def last_request_chunk(self) -> bytes:
         """The end of a chunked request body, including any trailers."""
@@ -73,15 +74,12 @@ class ResponseSink:
 
     def on_request_writable(self) -> None:
         """The upstream accepts body data again after `Forward.write_body` returned False."""
-        raise NotImplementedError
 
     def on_connected(self) -> None:
         """A tunnel (CONNECT) to the upstream is open."""
-        raise NotImplementedError
 
     def on_upstream_eof(self) -> None:
         """The upstream half-closed the tunnel."""
-        raise NotImplementedError
 
     def on_tunnel_reset(self) -> None:
         """The tunnel's upstream connection failed. `on_end` follows."""

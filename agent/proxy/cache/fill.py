@@ -1,6 +1,6 @@
 """A cache fill: one upstream response, stored and shared with the requests waiting for it (`agent.proxy.cache.flight`).
 
-An uncacheable response goes to the first client only. The others then send their own requests (`agent.proxy.cache.release`).
+An uncacheable response goes to the first client only. The others then send their own requests (`agent.proxy.cache.flight`).
 """
 
 from typing import Final
@@ -16,10 +16,8 @@ from agent.cache.http.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
 from agent.core.http.parse_cache import digest_if_long
-from agent.proxy.cache.effects import predicts_uncacheable, storage_of
-from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight
-from agent.proxy.cache.hit_for_pass import note_pass
-from agent.proxy.cache.release import ReleaseGate
+from agent.proxy.cache.effects import note_pass, predicts_uncacheable, storage_of
+from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight, ReleaseGate
 from agent.proxy.cache.serve import serve_entry
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure

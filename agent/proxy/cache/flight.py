@@ -1,9 +1,10 @@
-"""The reader side of a cache fill: joining, waiting and flow control.
+"""The reader side of a cache fill: joining, waiting, flow control, and releasing the readers that cannot share the response.
 
 No client owns the fill. If the first one disconnects or reads slowly, the others continue from the partial entry at their own pace.
 """
 
 from asyncio import TimerHandle
+from collections import deque
 from typing import Any, Final
 
 from agent.cache.http import cache_status
@@ -12,7 +13,6 @@ from agent.cache.http.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.proxy import flags
-from agent.proxy.cache.release import ReleaseGate, WaiterDispatcher
 from agent.proxy.cache.serve import start_streaming
 from agent.proxy.datapath import DataPath, RoutePolicy
 from agent.proxy.exchange import Exchange, Source
@@ -27,6 +27,53 @@ DONE: Final = 3
 
 STALL_S: Final = 30.0
 """A fill without progress for this long (or a longer configured timeout) is stalled."""
+
+
+class WaiterDispatcher:
+    """The lookup operations that a fill calls back into."""
+
+    def forward_uncoalesced(self, exchange: Exchange) -> None:
+        """Send an exchange to the upstream on its own."""
+        raise NotImplementedError
+
+    def regroup(self, exchange: Exchange, vary: tuple[bytes, ...]) -> None:
+        """Coalesce an exchange with those that select the same variant."""
+        raise NotImplementedError
+
+    def refetch(self, fill: Source) -> None:
+        """Repeat a fill's request without the stored validators."""
+        raise NotImplementedError
+
+
+class ReleaseGate:
+    """Releases all waiters, or `cache.release_max` at a time: the next when an earlier one has its response head."""
+
+    def __init__(self, leaver: WaiterDispatcher, waiters: list[Exchange]) -> None:
+        self._leaver = leaver
+        self._waiting = deque(waiters)
+        self._limit = 0
+        self.at_head = True
+        """Release on the response head, because the body may stream for hours."""
+
+    def open(self) -> None:
+        policy = self._waiting[0].policy if self._waiting else None
+        self._limit = policy.cache.release_max if policy is not None else 0
+        for _ in range(min(self._limit or 1, len(self._waiting))):
+            self.released()
+
+    def released(self) -> None:
+        """Release waiters until one occupies the free slot; without a limit none does."""
+        while self._waiting:
+            exchange = self._waiting.popleft()
+            if exchange.over:
+                continue
+            exchange.source = None
+            occupies = self._limit > 0 and exchange.next_waiter is None  # never replace a shard's ticket
+            if occupies:
+                exchange.next_waiter = self
+            self._leaver.forward_uncoalesced(exchange)
+            if occupies:
+                return
 
 
 class Flight(Source):

@@ -11,12 +11,11 @@ from agent.cache.http.rules import HIT, HIT_STALE, evaluate, no_store, only_if_c
 from agent.cache.http.validation import revalidation_fields
 from agent.cache.http.vary import variant_in_language, variant_of
 from agent.core.http import fields as f
-from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
 from agent.proxy import flags
+from agent.proxy.cache.effects import passes_now
 from agent.proxy.cache.fill import Fill
-from agent.proxy.cache.hit_for_pass import passes_now
-from agent.proxy.cache.release import WaiterDispatcher
+from agent.proxy.cache.flight import WaiterDispatcher
 from agent.proxy.cache.serve import serve_entry
 from agent.proxy.datapath import RoutePolicy
 from agent.proxy.exchange import Exchange, Source
@@ -123,14 +122,14 @@ class Lookup(WaiterDispatcher):
             if part is not None:
                 fwd = b"partial"
             exchange.cache_status = cache_status.forwarded(fwd, 0, stored=False, joined=False)
-            start_forward(exchange, policy, [], strip_conditionals=False)
+            start_forward(exchange, policy)
             return
         alone = bool(head.flags & f.CONDITIONAL and stale is None) or bool(head.flags & f.CACHE_CONTROL and no_store(head))
         if passes_now(path.hit_for_pass, flight, now) and stale is None and part is None:
             exchange.outcome = counters.MISS
             exchange.passing = flight
             exchange.fwd = fwd
-            start_forward(exchange, policy, [], strip_conditionals=False)
+            start_forward(exchange, policy)
             return
         if not alone:
             in_flight = path.fills.get(flight)
@@ -198,7 +197,7 @@ class Lookup(WaiterDispatcher):
         fill.depart()
         self._fetch(fill, exchange, fill.policy, fill.stale)
 
-    # -- Leaver
+    # -- WaiterDispatcher
 
     def forward_uncoalesced(self, exchange: Exchange) -> None:
         policy = exchange.policy
@@ -206,7 +205,7 @@ class Lookup(WaiterDispatcher):
             return
         exchange.outcome = counters.MISS
         exchange.cache_status = cache_status.forwarded(b"miss", 0, stored=False, joined=True)
-        start_forward(exchange, policy, [], strip_conditionals=False)
+        start_forward(exchange, policy)
 
     def regroup(self, exchange: Exchange, vary: tuple[bytes, ...]) -> None:
         policy = exchange.policy
@@ -234,14 +233,14 @@ def _note_miss(exchange: Exchange, reason: str, section: str) -> None:
         note_lookup(exchange.record, exchange.started, reason, section)
 
 
-def start_forward(exchange: Exchange, policy: RoutePolicy, extra: list[Field], *, strip_conditionals: bool) -> None:
+def start_forward(exchange: Exchange, policy: RoutePolicy) -> None:
     """Forward the request without a fill, streaming the response directly to the client."""
     if policy.reads_prompts:
         from agent.proxy.inference.start import start_model_call
 
         if start_model_call(exchange, policy):
             return
-    wire = upstream_wire(exchange, policy, extra, strip_conditionals)
+    wire = upstream_wire(exchange, policy, [], strip_conditionals=False)
     exchange.epoch = exchange.path.store.epoch
     head: RequestHead = exchange.head
     forward: Forward

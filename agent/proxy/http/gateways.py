@@ -1,4 +1,4 @@
-"""Decides which peers may describe the client, and what they say about it."""
+"""Decides which peers are local, which may describe the client, and what they say about it."""
 
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
@@ -40,3 +40,8 @@ def ends_with_client(chain: bytes) -> bool:
 
 def _is_loopback(address: bytes) -> bool:
     return address.startswith((b"127.", b"::ffff:127.")) or address == b"::1"
+
+
+def is_local(client: bytes) -> bool:
+    """Return whether the client is on this host. An empty address means a Unix socket."""
+    return not client or client.startswith(b"127.") or client == b"::1"

@@ -8,16 +8,15 @@ from typing import Any, Final
 from agent.core.http.head import ResponseHead
 from agent.proxy import flags
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.body_copy import has_memory
 from agent.proxy.inference.core import gemini
 from agent.proxy.inference.core.prompt import Prompt
-from agent.proxy.inference.core.reasoning_rates import ESTIMATE_ERROR
 from agent.proxy.inference.core.request_body import is_form
 from agent.proxy.inference.core.response_meter import ResponseMeter, meter_for
-from agent.proxy.inference.core.service import model_service
+from agent.proxy.inference.core.service import ESTIMATE_ERROR, model_service
 from agent.proxy.inference.core.stats import OTHER, Labels, ServiceStats, Usage, model_label
 from agent.proxy.inference.core.text_size import BYTES_PER_TOKEN, MEDIA_BYTES, TextSize, escape_overhead
 from agent.proxy.inference.core.token_use import may_use_tokens, only_scores
-from agent.proxy.inference.forward import has_memory
 from agent.proxy.routing.ratelimit import HELD, NO_HOLD, Hold, Limiter
 from agent.proxy.routing.table import RouteTarget
 from agent.proxy.sink import Failure

@@ -3,7 +3,7 @@
 from typing import Final
 
 from agent.proxy.datapath import DataPath
-from agent.proxy.inference.forward import BodyReader, has_memory
+from agent.proxy.upstream.forward import Forward
 
 WAIT_S: Final = 20.0
 """How long an upload waits for the memory that the copies of earlier calls hold."""
@@ -12,6 +12,11 @@ LARGE_BYTES: Final = 524_288
 """A larger body arrives in several reads, so it has waited for room. A smaller one may have arrived before it could be paused."""
 _LARGE: Final[dict[BodyCopy, None]] = {}
 """Oldest first."""
+
+
+def has_memory(path: DataPath) -> bool:
+    """Whether the buffer budget has room for bodies that could also be streamed through."""
+    return path.buffers.total < path.buffers.limit * 3 // 4
 
 
 class BodyCopy:
@@ -40,7 +45,7 @@ class BodyCopy:
         _LARGE.pop(self, None)
 
 
-def make_room(reader: BodyReader) -> None:
+def make_room(reader: Forward) -> None:
     """Drop copies until an upload that cannot be forwarded unread has been read. Losing a fallback is better than refusing it."""
     if reader.over:
         return

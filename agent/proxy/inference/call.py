@@ -17,8 +17,7 @@ from agent.proxy.inference.body_inspection import inspect_body
 from agent.proxy.inference.call_accounting import CallAccounting
 from agent.proxy.inference.core.call_phases import Phase, advance
 from agent.proxy.inference.core.credentials import intended_among, response_without_cookies
-from agent.proxy.inference.core.owner_search import only_routes, services_behind
-from agent.proxy.inference.core.service import model_service, service_for
+from agent.proxy.inference.core.service import model_service, only_routes, service_for, services_behind
 from agent.proxy.inference.core.stats import OTHER, Labels
 from agent.proxy.inference.fallback import ErrorResponse, FailedAttempt, FallbackChain, is_retryable
 from agent.proxy.inference.forward import ModelForward

@@ -1,7 +1,6 @@
-"""The two phases of a model request: reading its body, and forwarding it to the server that should hold its prefix."""
+"""Forwards a model request to the server that should hold its prefix."""
 
 from collections.abc import Callable
-from typing import Any, Final
 
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.proxy.datapath import DataPath, RoutePolicy
@@ -16,134 +15,7 @@ from agent.proxy.routing.predictive.estimator import Prediction
 from agent.proxy.routing.predictive.load_report import HEADER, parse_report
 from agent.proxy.sink import ResponseSink
 from agent.proxy.upstream.attempt import Attempt
-from agent.proxy.upstream.forward import Forward
 from agent.proxy.upstream.sticky import StickyForward, state_id_of
-
-READ_S: Final = 10.0
-"""A slower upload is forwarded unread, so that it does not hold memory."""
-ROUTED_READ_S: Final = 120.0
-ROUTED_BYTES_MIN: Final = 65_536
-"""A request that is routed by model gets longer, and this much of it is read whatever its size and the buffer budget."""
-MEMORY_POLL_S: Final = 0.02
-TURN_S: Final = 2.0
-"""How long one slow upload may keep the others waiting for memory."""
-
-
-def has_memory(path: DataPath) -> bool:
-    """Whether the buffer budget has room for bodies that could also be streamed through."""
-    return path.buffers.total < path.buffers.limit * 3 // 4
-
-
-class BodyReader(Forward):
-    """Stands in for a `Forward` while the body arrives.
-
-    `done` receives the bytes, whether they are the whole body, and any reason not to parse them. A request that is routed by model cannot
-    be forwarded unread, so it waits for memory. The oldest such request of a service reads on beyond the budget, or all could wait forever.
-    """
-
-    def __init__(
-        self,
-        path: DataPath,
-        policy: RoutePolicy,
-        sink: ResponseSink,
-        head: RequestHead,
-        limit: int,
-        routed: bool,
-        done: Callable[[bytes, bool, str], None],
-    ) -> None:
-        super().__init__(path, policy, policy.cluster, sink, head, b"")
-        self._limit = limit
-        self._wait_s = ROUTED_READ_S if routed else READ_S
-        self._bytes_min = min(limit, ROUTED_BYTES_MIN) if routed else 0
-        self._routed = routed
-        self._done = done
-        self._waiting = model_service(policy.cluster).waiting_readers
-        self._memory_timer: Any = None
-        self._turn_ends = 0.0
-
-    def start(self) -> None:
-        """Call after handing over the bytes that have already arrived."""
-        if self._is_too_large():
-            self.stop("too_large")
-            return
-        if self.body_done:
-            self.end_body()
-        else:
-            self.start_timer()
-
-    def start_timer(self) -> None:
-        wait_s = min(self._wait_s, self.policy.request_s or self._wait_s)
-        if self.deadline > 0.0:
-            wait_s = min(wait_s, self.deadline - self.path.now)
-        self.timer = self.path.loop.call_later(wait_s, self._on_timeout)
-
-    def _on_timeout(self) -> None:
-        self.stop("slow" if self._memory_timer is None else "memory")
-
-    def _is_too_large(self) -> bool:
-        return self.body_bytes >= self._bytes_min and max(self.head.content_length, self.body_bytes) > self._limit
-
-    def write_body(self, piece: bytes) -> bool:
-        self.body.append(piece)
-        self.body_bytes += len(piece)
-        self.charge(self.body_bytes)
-        if self.timer is None:
-            return True
-        if self._is_too_large():
-            self.stop("too_large")
-        elif self._bytes_min < self.body_bytes != self.head.content_length and not has_memory(self.path):
-            if self._routed:
-                return self._continue_or_wait()
-            self.stop("memory")
-        return True
-
-    def _continue_or_wait(self) -> bool:
-        self._waiting[self] = self.body_bytes
-        if self._has_turn():
-            return True
-        if self._memory_timer is None:
-            self._memory_timer = self.path.loop.call_later(MEMORY_POLL_S, self._poll_memory)
-        return False
-
-    def _has_turn(self) -> bool:
-        """Whether this is the oldest waiting request, and only waiting requests fill the budget."""
-        waiting, buffers = self._waiting, self.path.buffers
-        return next(iter(waiting)) is self and buffers.total - sum(waiting.values()) < buffers.limit * 3 // 4
-
-    def _poll_memory(self) -> None:
-        self._memory_timer = None
-        oldest = next(iter(self._waiting))
-        if isinstance(oldest, BodyReader) and oldest is not self:
-            oldest.yield_turn_if_slow(self.path.clock())
-        if has_memory(self.path) or self._continue_or_wait():
-            self.sink.on_request_writable()
-
-    def yield_turn_if_slow(self, now: float) -> None:
-        """Called while another request waits for this one. Each turn may add a body, so turns stop at twice the budget."""
-        buffers = self.path.buffers
-        if self._turn_ends == 0.0:
-            self._turn_ends = now + TURN_S
-        elif now >= self._turn_ends and buffers.total < 2 * buffers.limit:
-            self._turn_ends = 0.0
-            self._waiting[self] = self._waiting.pop(self)
-
-    def end_body(self) -> None:
-        self.body_done = True
-        self.stop("")
-
-    def stop(self, reason: str) -> None:
-        self.deliver(b"".join(self.body), reason)
-
-    def deliver(self, body: bytes, reason: str) -> None:
-        self._conclude(self.path.clock(), outcome.LOCAL)
-        self._done(body, self.body_done, reason)
-
-    def _conclude(self, now: float, code: int) -> None:
-        self._waiting.pop(self, None)
-        if self._memory_timer is not None:
-            self._memory_timer.cancel()
-            self._memory_timer = None
-        super()._conclude(now, code)
 
 
 class ModelForward(StickyForward):

@@ -12,7 +12,7 @@ from agent.proxy.http.flow_control import NEARBY_S, ROUND_TRIP_MAX_S
 from agent.proxy.mux.session import MuxSession
 from agent.proxy.mux.stream import MuxStream
 from agent.proxy.upstream.connection import UpstreamConnection
-from agent.proxy.upstream.liveness import DROPPED, FlowWatch
+from agent.proxy.upstream.liveness import FlowWatch
 from agent.runtime.sockets import round_trip_and_losses
 from agent.runtime.tls.transport import TlsTransport
 
@@ -45,7 +45,7 @@ class ClientMux(MuxSession):
         self._opening: dict[int, tuple[Any, asyncio.Future[bool]]] = {}
         self._idle_timer: Any = None
         self._is_avoided = False
-        self._watch: FlowWatch | None = FlowWatch(transport, self._on_suspect, self._on_dead)
+        self._watch = FlowWatch(transport, self._on_suspect, self._on_dead)
 
     async def open(self, protocol: Any) -> bool:
         """Connect the protocol to a new stream. Like a TCP handshake, this waits for the server, which may refuse."""
@@ -89,9 +89,6 @@ class ClientMux(MuxSession):
         self._avoid()
         for stream_id in list(self._opening):
             self.streams[stream_id].abort()  # it has sent no request, so the caller opens another on a new connection
-
-    def _on_dead(self) -> None:
-        self.fail(DROPPED)
 
     def on_busy(self, stream: MuxStream) -> None:
         """Streams share one congestion window, and a lost packet delays them all. That matters only where recovery takes long."""
@@ -167,9 +164,6 @@ class ClientMux(MuxSession):
         self.on_congested = None
         super().connection_lost(error)
         self._stop_idle_timer()
-        if self._watch is not None:
-            self._watch.stop()
-            self._watch = None  # breaks the reference cycle
         self.retire()
         self.greeted.set()
 

@@ -13,7 +13,7 @@ from agent.proxy.listener_context import ListenerContext
 from agent.proxy.mux.client import address_text
 from agent.proxy.mux.session import MuxSession
 from agent.proxy.mux.stream import MuxStream
-from agent.proxy.upstream.liveness import DROPPED, InboundFlowWatch
+from agent.proxy.upstream.liveness import InboundFlowWatch
 from agent.runtime.timer_wheel import Alarm
 from agent.runtime.tls.transport import TlsTransport
 
@@ -71,7 +71,7 @@ class ServerMux(MuxSession):
         self._accepting = True
         self._last_id = 0
         self._alarm = Alarm(self._on_deadline)
-        self._watch: InboundFlowWatch | None = InboundFlowWatch(transport, self._on_dead)
+        self._watch = InboundFlowWatch(transport, self._on_dead)
         self.path.connections.add(self)
         self._caller = caller
         self._number = _unused_number()
@@ -148,9 +148,6 @@ class ServerMux(MuxSession):
     def _on_deadline(self, now: float) -> None:
         self.begin_drain()
 
-    def _on_dead(self) -> None:
-        self.fail(DROPPED)
-
     def begin_drain(self) -> None:
         """Make the client reconnect for new streams."""
         if self._accepting:
@@ -168,9 +165,6 @@ class ServerMux(MuxSession):
     def connection_lost(self, error: BaseException | None) -> None:
         super().connection_lost(error)
         self._leave_unused()
-        if self._watch is not None:
-            self._watch.stop()
-            self._watch = None  # breaks the reference cycle
         self.path.connections.discard(self)
         self.path.limiter.on_closed(self)
         self.path.wheel.release(self._alarm)

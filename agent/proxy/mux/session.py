@@ -9,6 +9,7 @@ from agent.proxy.http import mux_frames as frames
 from agent.proxy.http.flow_control import PathEstimate
 from agent.proxy.http.mux_frames import FrameReader, frame
 from agent.proxy.mux.stream import MuxStream
+from agent.proxy.upstream.liveness import DROPPED, FlowWatch
 from agent.runtime.sockets import delivery_rate, limit_retransmission, limit_unsent
 from agent.runtime.tls.transport import RECORD_BYTES, TlsTransport
 
@@ -59,6 +60,7 @@ class MuxSession(FrameReader):
         self._output_bytes = 0
         self._scheduled = False
         self._linger: Any = None
+        self._watch: FlowWatch | None = None
         self._call_soon: Any = after_reads(loop)
         self._flush_soon: Any = self._flush_scheduled
         transport.set_protocol(self)
@@ -106,6 +108,12 @@ class MuxSession(FrameReader):
             self._linger.cancel()
         for stream in list(self.streams.values()):
             stream.on_reset(ConnectionResetError(self.error or "the connection to the other sidecar closed"))
+        if self._watch is not None:
+            self._watch.stop()
+            self._watch = None  # breaks the reference cycle
+
+    def _on_dead(self) -> None:
+        self.fail(DROPPED)
 
     # -- frames
 

@@ -29,14 +29,13 @@ from agent.proxy.plugins.checks import (
     checked_response_changes,
 )
 from agent.proxy.plugins.context import PendingCall, PluginContext
-from agent.proxy.plugins.cpu_wait import cpu_wait_s
 from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.loader import PluginError, build_plugin, source_digest
 from agent.proxy.plugins.memo import MemoBudget
 from agent.proxy.plugins.recall import find, remember, start_reads, traced
 from agent.proxy.plugins.record import LoadedPlugin, is_required
 from agent.proxy.plugins.status import PluginStatus
-from agent.proxy.plugins.watchdog import Watchdog
+from agent.proxy.plugins.watchdog import Watchdog, cpu_wait_s
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.telemetry.request_record import RequestRecord
 

@@ -36,9 +36,6 @@ class ServiceCall(ResponseSink):
         if not self.reply.done():
             self.reply.set_exception(OSError(f"the call to {self._service} failed: {reason}"))
 
-    def on_informational(self, head: ResponseHead) -> None:
-        """Dropped."""
-
     def on_response(self, head: ResponseHead) -> None:
         self._status = head.status
         self._fields = head.fields
@@ -51,9 +48,6 @@ class ServiceCall(ResponseSink):
             self.cancel()
             self._fail("the response exceeds bytes_max")
 
-    def on_flush(self) -> None:
-        """The caller gets only the whole response."""
-
     def on_end(self, trailers: list[Field]) -> None:
         self.forward = None
         if not self.reply.done():
@@ -64,15 +58,6 @@ class ServiceCall(ResponseSink):
 
     def on_failed(self, failure: Failure) -> None:
         self._fail(failure.detail)
-
-    def on_request_writable(self) -> None:
-        """The whole body was already passed to `Forward`."""
-
-    def on_connected(self) -> None:
-        """Never a tunnel."""
-
-    def on_upstream_eof(self) -> None:
-        """Never a tunnel."""
 
 
 def start_call(

@@ -1,4 +1,7 @@
-"""Detects a plugin that blocks the event loop. It runs in its own thread, because a blocked loop cannot log anything."""
+"""Detects a plugin that blocks the event loop. It runs in its own thread, because a blocked loop cannot log anything.
+
+`cpu_wait_s` tells a slow hook from a thread that the scheduler has kept from running.
+"""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -10,6 +13,16 @@ from typing import Final
 STALL_S: Final = 3.0
 """Seconds without a heartbeat from the loop before the plugin is reported."""
 POLL_S: Final = 1.0
+
+
+def cpu_wait_s() -> float:
+    """Return the calling thread's total time in the run queue, or zero where the system does not report it."""
+    try:
+        with open("/proc/thread-self/schedstat", "rb", buffering=0) as statistics:
+            waited_ns = int(statistics.read(128).split()[1])
+    except OSError, IndexError, ValueError:
+        return 0.0
+    return waited_ns / 1e9
 
 
 class Watchdog:

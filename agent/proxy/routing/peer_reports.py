@@ -135,8 +135,7 @@ class RemoteLoads:
     Endpoints above the service's mean are penalized, but idle ones get no bonus: all agents see the same reports and would herd.
     """
 
-    def __init__(self, fresh_s: float = FRESH_S) -> None:
-        self.fresh_s = fresh_s
+    def __init__(self) -> None:
         self._by_address: dict[str, tuple[float, float, float]] = {}
 
     def report(self, address: str, in_flight: float, cpu: float, now: float) -> None:
@@ -156,7 +155,7 @@ class RemoteLoads:
         total = 0.0
         for endpoint in endpoints:
             report = self._by_address.get(endpoint.address)
-            if report is None or now - report[0] > self.fresh_s:
+            if report is None or now - report[0] > FRESH_S:
                 endpoint.idle_load = 1.0
             else:
                 fresh.append((endpoint, report[1], report[2]))

@@ -1,7 +1,7 @@
-"""Passes a request that reached the wrong instance on to its key's owner, which treats it as if the client had called there.
+"""Checks that this agent owns a request's shard, and otherwise relays the request to the owner or rejects it.
 
-The request travels unchanged. Its `X-Pilotfish-Shard` names the client and the caller's identity, which an owner believes only from the
-hosts that the shard map lists.
+A relayed request travels unchanged, and the owner treats it as if the client had called there. Its `X-Pilotfish-Shard` names the client and
+the caller's identity, which an owner believes only from the hosts that the shard map lists.
 """
 
 from typing import Final
@@ -19,11 +19,45 @@ from agent.proxy.routing.config import Service
 from agent.proxy.routing.table import RouteTable
 from agent.proxy.shards.reconnect import RelayedSocket
 from agent.proxy.shards.shard_set import FIELD, OWNERS, ShardHeader, ShardUse, shard_header
+from agent.proxy.shards.ticket import Ticket
 
 _PLAIN: Final = (b"Content-Type", b"text/plain; charset=utf-8")
 _NO_STORE: Final = (b"Cache-Control", b"no-store")
 _ROUTE: Final = RouteTable({OWNERS: Service()}).services[OWNERS].default
 """Has no rules, because the owner applies the application's."""
+
+
+def refuse_unless_owner(exchange: Exchange, use: ShardUse) -> bool:
+    """Compute the request's slot. On an owner's agent that may not serve it, relay or reject it, and return True."""
+    slot = use.slot(exchange.head, caller_of(exchange))
+    exchange.hash_key = slot
+    if slot < 0:
+        return False
+    if not use.owner:
+        return False
+    shards = use.shards
+    if shards.left and ShardHeader(exchange.head.get(b"x-pilotfish-shard") or b"").name == shards.left:
+        make_sender_wait(exchange)  # for the map in which this instance owns nothing
+        return True
+    shards.counts[slot] = shards.counts.get(slot, 0) + 1
+    table = shards.table
+    if table is not None:
+        shard = table.of_slot[slot]
+        if use.serves(exchange.head, slot, exchange.path.now) and not _sender_has_newer_map(exchange, slot, shard.generation):
+            if not shards.affinity or (shard.mine and len(exchange.head.upgrade) > 0):
+                Ticket(shards, slot, exchange).hold()
+            return False
+    if not try_relay(exchange, use, slot):
+        send_elsewhere(exchange, use, slot)
+    return True
+
+
+def _sender_has_newer_map(exchange: Exchange, slot: int, generation: int) -> bool:
+    """Return whether the sender's map has a newer generation of the slice."""
+    if not exchange.head.flags & f.SHARD:
+        return False
+    sent = ShardHeader(exchange.head.get(b"x-pilotfish-shard") or b"")
+    return sent.slot == slot and sent.generation > generation
 
 
 def send_elsewhere(exchange: Exchange, use: ShardUse, slot: int) -> None:
@@ -70,7 +104,7 @@ def try_relay(exchange: Exchange, use: ShardUse, slot: int) -> bool:
     exchange.count_for(policy)
     if len(head.upgrade) > 0:
         RelayedSocket(use.shards, exchange).hold()
-    start_forward(exchange, policy, [], strip_conditionals=False)
+    start_forward(exchange, policy)
     return True
 
 

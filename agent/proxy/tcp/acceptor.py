@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from agent.proxy.authorization import Peer
 from agent.proxy.buffer_budget import set_protocol
-from agent.proxy.callers import is_local
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.downstream.phases import BUSY, CLOSED, IDLE, ConnectionTimer
 from agent.proxy.http.detection import addresses_proxy, asks_for_tunnel, client_hello, is_http, is_http2_settings
+from agent.proxy.http.gateways import is_local
 from agent.proxy.listener_context import INGRESS, TRANSPARENT, ListenerContext
 from agent.proxy.mux.server import ServerMux
 from agent.proxy.routing.cluster import Cluster

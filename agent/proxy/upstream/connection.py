@@ -50,7 +50,7 @@ class Multiplexer:
 
 
 class PinnedConnections:
-    """The idle passthrough connections of one client connection (`agent.proxy.upstream.pinned_pool`)."""
+    """The idle passthrough connections of one client connection (`agent.proxy.upstream.pool`)."""
 
     def __init__(self) -> None:
         self.idle: set[UpstreamConnection] = set()

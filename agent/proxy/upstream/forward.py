@@ -24,8 +24,7 @@ from agent.proxy.upstream import timeouts
 from agent.proxy.upstream.attempt import Attempt, AttemptOwner
 from agent.proxy.upstream.connection import CLOSED, TUNNEL, UpstreamConnection
 from agent.proxy.upstream.held_requests import HELD_MAX, HeldRequests
-from agent.proxy.upstream.pinned_pool import PinnedPool
-from agent.proxy.upstream.pool import Pool
+from agent.proxy.upstream.pool import PinnedPool, Pool
 from agent.proxy.upstream.private_pools import PrivatePools
 
 IDEMPOTENT: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})

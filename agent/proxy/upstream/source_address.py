@@ -11,7 +11,7 @@ from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
 from agent.core.security import on_loopback
 from agent.proxy.datapath import RoutePolicy
-from agent.proxy.http.gateways import gateway_chain, may_be_gateway
+from agent.proxy.http.gateways import gateway_chain, is_local, may_be_gateway
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.reply import Downstream
 
@@ -23,7 +23,7 @@ def is_last_hop(connection: Downstream, policy: RoutePolicy) -> bool:
     """Whether the request goes to the application, and that can tell a remote peer's claims from a local proxy's."""
     if connection.listener_context.kind != INGRESS:
         return False
-    if _is_local(connection.client):
+    if is_local(connection.client):
         return True
     return all(endpoint.port != 0 and endpoint.host != "::1" for endpoint in policy.cluster.endpoints)
 
@@ -33,14 +33,10 @@ def source_address(connection: Downstream, head: RequestHead) -> str:
     if not head.flags & f.SITE or connection.listener_context.kind != INGRESS:
         return ""
     peer, policy = connection.client, connection.path.headers
-    if _is_local(peer) or policy.forwarded == "off" or not may_be_gateway(peer, policy):
+    if is_local(peer) or policy.forwarded == "off" or not may_be_gateway(peer, policy):
         return ""
     if not gateway_chain(head, peer, policy) and not site_fields(head):
         return ""
     name = None if connection.transport.is_closing() else connection.transport.get_extra_info("sockname")
     host = str(name[0]).removeprefix("::ffff:") if isinstance(name, tuple) else ""
     return host if host and ":" not in host and not on_loopback(host) else _FALLBACK
-
-
-def _is_local(peer: bytes) -> bool:
-    return not peer or peer.startswith(b"127.") or peer == b"::1"

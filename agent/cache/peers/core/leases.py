@@ -24,7 +24,7 @@ NOT_OWNER: Final = 7
 """The key now has another owner."""
 
 PASS_S: Final = 5.0
-"""Hit-for-pass period after an unshareable response. Shorter than the local one (`agent.proxy.cache.hit_for_pass`)."""
+"""Hit-for-pass period after an unshareable response. Shorter than the local one (`agent.proxy.cache.effects`)."""
 PASSES_MAX: Final = 10_000
 LEASES_MAX: Final = 65_536
 """Maximum concurrent leases. Agents load further keys independently."""

@@ -1,11 +1,16 @@
-"""The model-traffic state of one service. It is created on first use and survives reloads."""
+"""The model-traffic state of one service, and the services that its `models` name.
+
+The state is created on first use and survives reloads.
+"""
 
 import json
+from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
+from cachetools import LRUCache
+
 from agent.proxy.inference.core.placement import Placer
-from agent.proxy.inference.core.reasoning_rates import ReasoningRates
 from agent.proxy.inference.core.stats import ServiceStats
 from agent.proxy.inference.core.stream_usage import UsageSupport
 from agent.proxy.routing.cluster import Cluster
@@ -13,6 +18,51 @@ from agent.proxy.routing.config import ModelApi
 
 EXPECTED_OUTPUT_MIN: Final = 1024
 PEAK_DECAY: Final = 0.95
+MODELS_MAX: Final = 256
+HIDDEN_TOKENS_MIN: Final = 64
+ESTIMATE_ERROR: Final = 2
+"""The factor by which an estimate from text may be too low."""
+RATE_DECAY: Final = 0.9
+
+
+def only_routes(cluster: Cluster) -> bool:
+    config = cluster.service.model_api
+    return config is not None and len(config.models) > 0 and not cluster.service.endpoints and not cluster.endpoints
+
+
+def services_behind(router: Cluster, clusters: Mapping[str, Cluster]) -> list[Cluster]:
+    """Every other service that a call to `router` can reach through `models` and `fallback`, nearest first.
+
+    Any of them may hold a stored response. A request for one names no model, so `models` cannot route it.
+    """
+    reached = [router]
+    for cluster in reached:  # grows meanwhile
+        config = cluster.service.model_api
+        names = [*config.models.values(), config.fallback] if config is not None else []
+        for name in names:
+            following = clusters.get(name)
+            if following is not None and following not in reached:
+                reached.append(following)
+    return [cluster for cluster in reached[1:] if not only_routes(cluster)]
+
+
+class ReasoningRates:
+    """Measures how fast the models that hide their reasoning generate tokens. A stream that ends early reports no usage."""
+
+    def __init__(self) -> None:
+        self._totals: LRUCache[str, tuple[float, float]] = LRUCache(MODELS_MAX)
+        """The decayed tokens and seconds of each model's calls."""
+
+    def record(self, model: str, reported: int, visible: int, duration_s: float) -> None:
+        """Learn from a complete call, if it reported more output tokens than its text explains."""
+        if reported >= ESTIMATE_ERROR * visible + HIDDEN_TOKENS_MIN and duration_s > 0.0:
+            tokens, seconds = self._totals.get(model, (0.0, 0.0))
+            self._totals[model] = (RATE_DECAY * tokens + reported, RATE_DECAY * seconds + duration_s)
+
+    def tokens_in(self, model: str, duration_s: float) -> int:
+        """Return the output of a call of this duration, or 0 if the model has hidden none so far."""
+        tokens, seconds = self._totals.get(model, (0.0, 1.0))
+        return round(duration_s * tokens / seconds)
 
 
 class ModelService:

@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 
-from agent.proxy.cache.hit_for_pass import FAILED_S, PASS_S, PASSES_MAX, note_pass, passes_now
+from agent.proxy.cache.effects import FAILED_S, PASS_S, PASSES_MAX, note_pass, passes_now
 
 
 def test_unshareable_response_renews_the_marker_but_errors_do_not() -> None:
