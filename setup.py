@@ -42,7 +42,7 @@ REQUESTS = (
     "agent/runtime/tls/transport.py",
     "agent/proxy/otlp/wire.py",
     *(f"agent/runtime/api/{name}.py" for name in ("call", "connection", "plan", "router", "wire")),
-    *(f"agent/consensus/state/{name}.py" for name in ("kv", "outcomes", "reads", "value", "writes")),
+    *(f"agent/consensus/state/{name}.py" for name in ("kv", "reads", "writes")),
     *(
         f"agent/proxy/{name}.py"
         for name in (

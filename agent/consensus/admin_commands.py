@@ -120,10 +120,7 @@ class AdminCommands:
     def _execute(self, command: AdminRequest, reply: AdminCallback) -> None:
         host, modes = self._service.host(), self._modes
         action, name = command.what, command.name
-        if action == "mode" and host is not None and host.mode == BYZANTINE:
-            modes.order(name, command.pinned, reply)
-            return
-        if host is None or not host.leads:
+        if host is None or not (host.leads or (action == "mode" and host.mode == BYZANTINE)):
             reply(CHANGED)
             return
         if action == "mode":
@@ -141,14 +138,11 @@ class AdminCommands:
                 return
             if action not in ("add", "remove"):
                 raise AdminCommandError(f"this version does not support the command {action!r}")
-            members = _added(host, self._seen(), name) if action == "add" else _removed(host, name)
+            members = _added(host, self._service.seen, name) if action == "add" else _removed(host, name)
         except AdminCommandError as error:
             reply(str(error))
             return
         host.change(members, lambda reason, index: reply(_refusal_message(reason)))
-
-    def _seen(self) -> dict[str, ObservedMember]:
-        return self._service.seen
 
     def stop(self) -> None:
         for future in self._waiting.values():

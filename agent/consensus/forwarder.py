@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from agent.consensus.interfaces import Job, Proposer
+from agent.consensus.interfaces import Done, Job, Proposer
 from agent.consensus.machine.outcome import Outcome, decode_outcome, encode_outcome
 from agent.consensus.messages import CommandResult, Commands, ForwardedCommand, Outcomes
 from agent.consensus.modes.core.path_choice import PathChoice
@@ -35,9 +35,6 @@ AGAIN: Final = frozenset(("not_leader", "transferring", "lost", "read_only", "st
 """Failures that had no effect, so the command can be retried with another leader."""
 MESSAGE_ITEMS_MAX: Final = 512
 MESSAGE_BYTES_MAX: Final = 512 * 1024
-
-Done = Callable[[str, Outcome | None], None]
-"""Called once, with ("", outcome) or (reason, None). The reason is one of `io.REFUSALS`, `timeout` or `unknown`."""
 
 
 class LeaderRouting(Protocol):

@@ -1,11 +1,21 @@
 """Interfaces of the replica host: its log, and the jobs submitted to it."""
 
+import time
 from collections.abc import Callable
-from typing import Protocol
+from typing import Literal, Protocol
 
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.replica.io import Persist
 from agent.runtime.compiled import mypyc_attr
+
+Consistency = Literal["linearizable", "lease", "stale"]
+Done = Callable[[str, Outcome | None], None]
+"""Called once, with ("", outcome) or (reason, None). After `timeout` or one of `replica.io.REFUSALS`, the command never takes effect.
+After `unknown`, it may.
+"""
+
+Ready = Callable[[str, int], None]
+"""Called with ("", index) when the state machine may be read, or with (reason, 0)."""
 
 
 class HostLog(Protocol):
@@ -41,6 +51,22 @@ class Job:
         raise NotImplementedError
 
 
+class CallbackJob(Job):
+    """A command that the agent itself proposes to its replica, without a session or retries."""
+
+    __slots__ = ("_done",)
+
+    def __init__(self, command: bytes, done: Done) -> None:
+        super().__init__(command, 0, 0, 0, safe=False, asked=time.monotonic())
+        self._done = done
+
+    def finish(self, outcome: Outcome) -> None:
+        self._done("", outcome)
+
+    def fail(self, reason: str, leader: int) -> None:
+        self._done(reason, None)
+
+
 class Proposer(Protocol):
     """The forwarder's view of a replica host or a region's representative. `fast` means that `submit_fast` may succeed."""
 
@@ -58,7 +84,3 @@ class Proposer(Protocol):
 
     def renewed(self, session: int, asked: float, revision: int) -> None:
         """Record that the remote leader executed a session command submitted at `asked`, giving `revision`. Called only if `fast`."""
-
-
-Ready = Callable[[str, int], None]
-"""Called with ("", index) when the state machine may be read, or with (reason, 0)."""

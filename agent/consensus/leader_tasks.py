@@ -7,7 +7,7 @@ from typing import Final
 from agent.consensus.config import ConsensusConfig
 from agent.consensus.directory import ObservedMember
 from agent.consensus.host import Host
-from agent.consensus.interfaces import Job
+from agent.consensus.interfaces import CallbackJob
 from agent.consensus.machine.commands import SetLimits
 from agent.consensus.machine.config import Limits
 from agent.consensus.machine.envelope import TICK, encode_command
@@ -22,22 +22,6 @@ TICK_S: Final = 0.1
 """Interval between expiry checks."""
 OTHERS_MS: Final = 1_000
 """How long other voters wait for the leader to advance time before doing it themselves."""
-
-
-class _Tick(Job):
-    """A housekeeping command. Like any command, it advances machine time."""
-
-    __slots__ = ("_leader_tasks",)
-
-    def __init__(self, leader_tasks: LeaderTasks, now: float, command: bytes = TICK) -> None:
-        super().__init__(command, 0, 0, 0, safe=False, asked=now)
-        self._leader_tasks = leader_tasks
-
-    def finish(self, outcome: Outcome) -> None:
-        self._leader_tasks.ticking = False
-
-    def fail(self, reason: str, leader: int) -> None:
-        self._leader_tasks.ticking = False
 
 
 class LeaderTasks:
@@ -71,11 +55,17 @@ class LeaderTasks:
             return
         due_ms = next_tick_ms(self._machine) if host.leads else self._machine.next_due() + OTHERS_MS
         if host.leads and self._history_too_large():
-            self.ticking = True
-            host.submit(_Tick(self, time.monotonic(), encode_command(SetLimits({"history_bytes": self._history_size}))))
+            self._submit(encode_command(SetLimits({"history_bytes": self._history_size})))
         elif host.machine_ms() >= due_ms:
-            self.ticking = True
-            host.submit(_Tick(self, time.monotonic()))
+            self._submit(TICK)
+
+    def _submit(self, command: bytes) -> None:
+        """Propose a housekeeping command. Like any command, it advances machine time."""
+        self.ticking = True
+        self._host.submit(CallbackJob(command, self._on_tick_done))
+
+    def _on_tick_done(self, reason: str, outcome: Outcome | None) -> None:
+        self.ticking = False
 
     def _history_too_large(self) -> bool:
         """The history is replicated state, so its limit changes through the log: replicas of any version trim at the same entry."""

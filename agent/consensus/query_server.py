@@ -7,8 +7,9 @@ import secrets
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Final, Literal, Protocol
+from typing import Final, Protocol
 
+from agent.consensus.interfaces import Consistency, Ready
 from agent.consensus.messages import PROBE_TICKET, CommandResult, Query, QueryResults
 
 ANSWER_BYTES_MAX: Final = 7 * 1024 * 1024
@@ -25,13 +26,7 @@ Both raise ValueError for a malformed query.
 
 
 class ReadableGroup(Protocol):
-    def read(
-        self,
-        consistency: Literal["linearizable", "lease", "stale"],
-        ready: Callable[[str, int], None],
-        timeout_s: float,
-        max_staleness_s: float,
-    ) -> None: ...
+    def read(self, consistency: Consistency, ready: Ready, timeout_s: float, max_staleness_s: float) -> None: ...
 
 
 class _Stream:

@@ -9,12 +9,11 @@ import asyncio
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Final, Literal
+from typing import Final
 
 from agent.consensus.host import Host
-from agent.consensus.interfaces import Ready
+from agent.consensus.interfaces import Consistency, Ready
 
-Consistency = Literal["linearizable", "lease", "stale"]
 READS_MAX: Final = 50_000
 """Limit on pending reads."""
 AGAIN: Final = frozenset(("not_leader", "lost", "transferring"))

@@ -10,15 +10,16 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from agent.cluster.gossip.facts import ABSENT, CLIENT, LEADER, LEARNER, MEMBER_ROLES, VOTER, MemberInfo
+from agent.cluster.gossip.facts import MEMBER_ROLES
 from agent.consensus import messages, report
 from agent.consensus.admin_commands import AdminCommands
 from agent.consensus.applier import account
 from agent.consensus.config import ConsensusConfig
-from agent.consensus.directory import MemberDirectory, ObservedMember, groups_of, leader_of
-from agent.consensus.forwarder import Done, Forwarder
+from agent.consensus.directory import MemberDirectory
+from agent.consensus.forwarder import Forwarder
 from agent.consensus.group_state import GroupState
 from agent.consensus.health import HealthMonitor, nearly_full_limits
+from agent.consensus.interfaces import Consistency, Done
 from agent.consensus.leader_loss import LeaderLoss
 from agent.consensus.leader_tasks import TICK_S, LeaderTasks
 from agent.consensus.lifecycle import Membership
@@ -28,10 +29,9 @@ from agent.consensus.member_state import MemberStateError
 from agent.consensus.modes.core.epoch import BYZANTINE, NAMES
 from agent.consensus.modes.switcher import ModeSwitcher
 from agent.consensus.query_server import QueryHandler, QueryServer
-from agent.consensus.reader import Consistency, Reader
-from agent.consensus.remote_reads import Answer, RemoteReader
+from agent.consensus.reader import Reader
+from agent.consensus.remote_reads import Answer, Demand, RemoteReader
 from agent.consensus.replica.io import Changed, Storage
-from agent.consensus.replica_link import Demand
 from agent.consensus.status import GroupStatus
 from agent.consensus.wal.core.errors import WalCorrupt
 from agent.consensus.wal.folder import WalInUse
@@ -47,94 +47,6 @@ SLOW_S: Final = 0.05
 """Log writes slower than this are reported to the core."""
 HAND_OVER_S: Final = 3.0
 """How long shutdown waits for a leadership transfer and, for an in-memory voter, for its removal."""
-WANTS: Final = {"voter": VOTER, "learner": LEARNER, "client": CLIENT}
-CONNECTIONS_MAX: Final = 128
-"""Limit on connections to other agents in the group."""
-
-
-class Advertiser:
-    """Advertises this agent's role in the group and connects to the members that others advertise."""
-
-    def __init__(self, service: GroupState) -> None:
-        self._service = service
-        self.groups = 0
-        """Number of visible groups with this name. More than one means a split brain."""
-        self.replicas: list[str] = []
-        """The other live members, to which this agent keeps connections."""
-
-    def poll(self, seen: dict[str, ObservedMember]) -> None:
-        """Process the other agents' advertisements, update connections and publish our own."""
-        service = self._service
-        lifecycle, host = service.lifecycle, service.host()
-        groups = groups_of(seen)
-        if lifecycle.group_id and host is not None:
-            groups.setdefault(lifecycle.group_id, []).append(service.name)
-        if len(groups) > 1 and self.groups <= 1:
-            service.log.error("consensus_split", groups={f"{group:x}": names for group, names in groups.items()})
-            service.emit_event("consensus", f"found {len(groups)} groups named {service.config.group}")
-        self.groups = len(groups)
-        group_id = lifecycle.group_id or (max(groups, key=lambda group: (len(groups[group]), group)) if groups else 0)
-        service.advertised_leader = leader_of(seen, group_id) if group_id else ""
-        if host is not None:
-            for member in seen.values():
-                if member.info.group_id == lifecycle.group_id and member.info.member:
-                    service.messenger.add_member(member.info.member, member.name)
-        self._connect(seen, group_id)
-        self.publish()
-
-    def _connect(self, seen: dict[str, ObservedMember], group_id: int) -> None:
-        """Keep connections to the members, preferring those that a leader must reach."""
-        wanted: dict[str, Place] = {}
-        host = self._service.host()
-        named = {peer.name for peer in host.members.peers} if host is not None else set()
-        rows = [member for member in seen.values() if member.info.port and member.alive]
-        rows.sort(key=lambda member: (member.name not in named, -member.info.role if member.info.role != CLIENT else 1, member.name))
-        for member in rows:
-            in_our_group = member.info.group_id == group_id and member.info.role in (LEARNER, VOTER, LEADER)
-            if (member.name in named or (in_our_group and group_id)) and len(wanted) < CONNECTIONS_MAX:
-                wanted[member.name] = (member.info.address, member.info.port)
-        self.replicas = list(wanted)
-        self._service.transport.want(wanted)
-
-    def own_info(self) -> MemberInfo:
-        """Return this agent's advertisement."""
-        service = self._service
-        lifecycle, host, config = service.lifecycle, service.host(), service.config
-        role = ABSENT
-        if service.client_only:
-            role = CLIENT
-        elif host is not None and host.me in (*host.members.voters, *host.members.outgoing):
-            role = LEADER if host.leads else VOTER
-        elif host is not None and host.me in host.members.learners:
-            role = LEARNER
-        bootstrapping = config.role == "voter" and not lifecycle.group_id
-        return MemberInfo(
-            group_id=lifecycle.group_id if role in (LEARNER, VOTER, LEADER) else 0,
-            member=0 if service.client_only or service.off else lifecycle.member_state.member,
-            address=service.place[0],
-            port=service.place[1],
-            role=role,
-            wants=WANTS[config.role],
-            term=host.term if host is not None else 0,
-            priority=config.priority,
-            durable=not config.memory,
-            leaving=service.leaving,
-            expect=(len(config.bootstrap) or config.bootstrap_expect) if bootstrapping else 0,
-            ballot=lifecycle.ballot,
-            promised=lifecycle.promised,
-            key=lifecycle.public_key,
-            floor=lifecycle.floor if bootstrapping else 0,
-            founder=lifecycle.is_founder,
-            health=service.own_assessment if role == LEADER else None,
-        )
-
-    def own_seen(self) -> ObservedMember:
-        """Return this agent as the others observe it."""
-        zone, region = self._service.directory.own_zone()
-        return ObservedMember(self._service.name, self.own_info(), alive=True, failed_s=0.0, zone=zone, region=region)
-
-    def publish(self) -> None:
-        self._service.directory.advertise(self._service.config.group, self.own_info())
 
 
 class ConsensusError(Exception):
@@ -180,7 +92,6 @@ class Consensus(GroupState):
         self.modes = ModeSwitcher(self, self.forwarder)
         self.admin_commands = AdminCommands(self, self.modes)
         self.leader_tasks: LeaderTasks | None = None
-        self.advertiser = Advertiser(self)
         self._leader = 0
         self._health_monitor = HealthMonitor(config.timing.replace_after)
         self._leader_loss = LeaderLoss(config.timing.election, POLL_S)
@@ -343,7 +254,7 @@ class Consensus(GroupState):
             self.log.info("consensus_leader", leader=name, term=changed.term, role=changed.role, why=changed.why)
             self.emit_event("consensus", f"{name} leads in term {changed.term}")
             self._loop.call_soon(self.forwarder.leader_changed)
-        self.advertiser.publish()
+        self.publish()
         for watcher in self.changed_watchers:
             watcher()
 
@@ -378,14 +289,14 @@ class Consensus(GroupState):
             elif member.host.role == "removed" or self.lifecycle.waits_for_vanished_group(self.seen):
                 await self._rejoin(member)
         self._assess_health()
-        self.advertiser.poll(self.seen)
+        self._exchange_advertisements()
         self.transport.recheck()
         self.detours.poll(self.leader_name())
         if self.client_only:
             self._poll_replica_link()
         host = self.host()
         if self.leader_tasks is not None and host is not None:
-            self.leader_tasks.poll({**self.seen, self.name: self.advertiser.own_seen()})
+            self.leader_tasks.poll({**self.seen, self.name: self.own_seen()})
         if host is not None and host.mode != BYZANTINE:  # where a read costs a round of signed messages
             self.reader.refresh_if_idle()
         self.modes.poll()
@@ -407,7 +318,7 @@ class Consensus(GroupState):
     def _poll_replica_link(self) -> None:
         if self.forwarder.in_flight:
             self.replica_link.want(Demand.URGENT)
-        reachable = [name for name in self.advertiser.replicas if self.transport.connected(name) or name in self.messenger.detours]
+        reachable = [name for name in self.replicas if self.transport.connected(name) or name in self.messenger.detours]
         self.replica_link.poll(reachable, self.advertised_leader)
 
     async def _rejoin(self, member: Membership) -> None:
@@ -470,7 +381,7 @@ class Consensus(GroupState):
         host = self.host()
         if host is not None and self.config.memory and not self.off and len(host.members.voters) > 1:
             self.leaving = True  # the in-memory log will be lost, so the group must not rely on it
-            self.advertiser.publish()
+            self.publish()
             await self._wait_until(lambda: host.role == "removed" or host.me not in host.applier.members.voters)
         if self._timer is not None:
             self._timer.cancel()
@@ -505,7 +416,7 @@ class Consensus(GroupState):
             "state": report.state(self),
             "ready": not self.off and bool(self.leads or self.leader_name()) and not self.has_lost_leader,
             "reason": self.off or (lifecycle.why if not self.client_only and (host is None or not host.leader) else ""),
-            "role": MEMBER_ROLES[self.advertiser.own_info().role],
+            "role": MEMBER_ROLES[self.own_info().role],
             "leader": host.leader if host is not None else 0,
             "leader_name": self.name if self.leads else self.leader_name(),
             "term": host.term if host is not None else 0,
@@ -523,7 +434,7 @@ class Consensus(GroupState):
             "snapshot_bytes": member.store.stats.snapshot_bytes if member is not None else 0,
             "in_flight": self.forwarder.in_flight,
             "last_change": self.leader_tasks.last_change if self.leader_tasks is not None else "",
-            "groups_seen": self.advertiser.groups,
+            "groups_seen": self.groups,
             "health": report.health(self.health()) if self._has_leader() else None,
             "members": report.members(self),
             "peers": self.transport.peers(),

@@ -9,13 +9,22 @@ from typing import Any, Final
 
 import msgspec
 
-from agent.cache.objects.bodies import BATCH_BYTES_MAX, BatchBody, key_of
 from agent.cache.objects.core import version as versions
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.record import JSON, MSGPACK, Record
 from agent.cache.objects.core.version import Version
 from agent.cache.objects.interfaces import L1, ReadResult, Refused, WriteResult
-from agent.cache.objects.request_options import RequestOptions, checked_tags, parse_get, parse_path, parse_put, token_of
+from agent.cache.objects.request_options import (
+    BATCH_BYTES_MAX,
+    BatchBody,
+    RequestOptions,
+    checked_tags,
+    key_of,
+    parse_get,
+    parse_path,
+    parse_put,
+    token_of,
+)
 from agent.cache.objects.responses import BatchRead, BatchResult, BatchWritten, FillReleased, HotListing, ObjectsPurged
 from agent.cache.objects.results import answer_json, outcome_json
 from agent.cache.objects.service import ObjectService
@@ -144,13 +153,7 @@ class ObjectsApi:
             self.miss(call, answer)
             return
         extra = b"Pilotfish-Cache: %b\r\n" % answer.layer.encode("ascii")
-        if answer.token:
-            extra += b"Pilotfish-Fill: %d\r\n" % answer.token
-        elif answer.left_ms:
-            extra += b"Pilotfish-Loading: %d\r\n" % answer.left_ms
-        if answer.degraded:
-            extra += b"Pilotfish-Degraded: %b\r\n" % answer.degraded.encode("ascii")
-        self.respond_with(call, record, answer.item, extra, asked.unless)
+        self.respond_with(call, record, answer.item, extra + _load_fields(answer), asked.unless)
 
     def respond_with(self, call: Call, record: Record, item: Item | None, extra: bytes, unless: bytes = b"") -> None:
         if item is not None and item.head:
@@ -191,13 +194,7 @@ class ObjectsApi:
             error = ApiError(404, "not_found", "another client's load took too long or could not be cached: retry, or load it yourself")
         else:
             error = ApiError(404, "not_found", "there is no such object in any layer")
-        if answer.token:
-            fields += b"Pilotfish-Fill: %d\r\n" % answer.token
-        elif answer.left_ms:
-            fields += b"Pilotfish-Loading: %d\r\n" % answer.left_ms
-        if answer.degraded:
-            fields += b"Pilotfish-Degraded: %b\r\n" % answer.degraded.encode("ascii")
-        call.reply(404, wire.JSON, wire.to_json(error.document()), fields)
+        call.reply(404, wire.JSON, wire.to_json(error.document()), fields + _load_fields(answer))
 
     def wrote(self, call: Call, outcome: WriteResult, repeat: IdempotentRequest | None = None) -> None:
         text = versions.text(outcome.version).encode("ascii")
@@ -403,6 +400,18 @@ def _error(refused: Refused) -> ApiError:
     if refused.code == "compare_failed":
         more["current"] = versions.text(refused.current.version) if refused.current is not None and not refused.current.absent else None
     return ApiError(status_, refused.code, refused.detail, applied, **more)
+
+
+def _load_fields(answer: ReadResult) -> bytes:
+    """The headers about a load in progress and the tiers that failed."""
+    fields = b""
+    if answer.token:
+        fields += b"Pilotfish-Fill: %d\r\n" % answer.token
+    elif answer.left_ms:
+        fields += b"Pilotfish-Loading: %d\r\n" % answer.left_ms
+    if answer.degraded:
+        fields += b"Pilotfish-Degraded: %b\r\n" % answer.degraded.encode("ascii")
+    return fields
 
 
 def _head(record: Record) -> bytes:

@@ -18,8 +18,7 @@ from agent.cache.objects.core.invalidation import Invalidation
 from agent.cache.objects.core.policy import LOCAL, resolve
 from agent.cache.objects.core.store import Namespace, name_of
 from agent.cache.objects.core.version import Version, VersionError, covers
-from agent.cache.objects.gossip import Broadcast, GossipSender
-from agent.cache.objects.gossip_relay import GossipRelay
+from agent.cache.objects.gossip import Broadcast, GossipRelay, GossipSender
 from agent.cache.objects.interfaces import L3, Write
 from agent.cache.objects.placement import Placement
 from agent.cache.objects.purges import RETENTION_MS

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.json import Decoder
 
 from agent.cache.objects import api, responses
-from agent.cache.objects.bodies import BatchBody, key_of
+from agent.cache.objects.request_options import BatchBody, key_of
 from agent.core.access import Operation, RequiredGrant
 from agent.core.schema import Named
 from agent.runtime.api.call import Call

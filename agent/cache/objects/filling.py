@@ -5,28 +5,35 @@ each agent lets one request load.
 
 Waiting must never be slower than having no cache. When a load ends, its waiters read its result, or are released together if it could
 not be cached. When a load is abandoned or invalidated, one waiter takes over, but the others wait for only one such successor.
+
+Unlike a put, a fill changes nothing in the application's data. It has the stamp of its lease and never takes a higher one, so it loses to
+whatever happened during its load. It is not retried, and the caller waits only for the nearest tier.
 """
 
 import asyncio
 import contextlib
 import random
-from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple, NoReturn
 
-from agent.cache.objects.core.leases import Leases
+from agent.cache.objects.core.leases import Lease as OwnLease
 from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.store import Namespace, name_of
 from agent.cache.objects.core.version import Version
-from agent.cache.objects.interfaces import L3, MISS, STALE, ReadResult
-from agent.cache.objects.peers import PeerTier
+from agent.cache.objects.interfaces import L2, L3, MISS, STALE, ReadResult, Refused, Write, WriteResult
+from agent.cache.objects.put_request import PutRequest, WriteProgress
 from agent.cache.objects.reading import Lease, Reader, as_new
-from agent.cache.objects.stats import ObjectStats
-from agent.cache.redis.interfaces import TOKEN_MAX, Key, TierError
+from agent.cache.objects.writing import RecentFill, Writer, affinity_of, failure_reasons, require_tiers
+from agent.cache.redis.interfaces import TOKEN_MAX, Key, Older, Tier, TierError, Void
+from agent.runtime.task_set import TaskSet
 
 POLL_S: Final = 0.01
 POLL_S_MAX: Final = 0.1
 """Maximum interval for polling the tier for another agent's load, starting from POLL_S. An invalidation triggers an immediate poll."""
 TAKEOVERS_MAX: Final = 1
+COPYING_MAX: Final = 1_024
+"""Maximum loaded values on their way to L3. Further ones stay in the region."""
+RECENT_FILLS_MAX: Final = 4_096
 
 
 class FillRequest(NamedTuple):
@@ -61,26 +68,24 @@ class _Callers:
 
 
 class Filler:
-    """`peek` reads L1, and `flight` the tiers. `stamp(seen)` returns the hybrid clock's time, after advancing it past `seen`."""
+    """`peek` reads L1, and `flight` the tiers."""
 
     def __init__(
         self,
         reader: Reader,
-        leases: Leases,
-        stats: ObjectStats,
+        writer: Writer,
         peek: Callable[[Namespace, bytes, Version | None], ReadResult | None],
         flight: Callable[[Namespace, bytes, Version | None], Awaitable[ReadResult]],
-        stamp: Callable[[int], int],
         waiters_max: int,
     ) -> None:
         self.reader = reader
-        self.leases = leases
-        self.stats = stats
+        self.leases = writer.leases
+        self.stats = writer.stats
         self.loop = asyncio.get_running_loop()
         self._peek = peek
         self._flight = flight
-        self._stamp = stamp
-        self.peers: PeerTier | None = None
+        self._writer = writer
+        self._copying = TaskSet()
         self._waiters_max = waiters_max
         self._callers: dict[bytes, _Callers] = {}
         self.waiting = 0
@@ -208,8 +213,8 @@ class Filler:
 
     async def _return_unneeded(self, namespace: Namespace, key: bytes, lease: Lease, result: ReadResult) -> None:
         """End the leases of a request that found the value after all."""
-        if lease.home and self.peers is not None:
-            self.peers.gave_up(namespace.name, key)
+        if lease.home and self._writer.peers is not None:
+            self._writer.peers.gave_up(namespace.name, key)
         if lease.held and result.layer != L3:  # an L3 hit uses the lease for its promotion
             with contextlib.suppress(TierError):  # the tier granted a lease, but a peer still had the object
                 await self.reader.tiers(namespace)[0].release(Key(namespace.name, key), lease.token)
@@ -228,8 +233,8 @@ class Filler:
         own.shared, own.begun, own.is_outdated = lease.held, now, False
         for version in (own.behind, seen):
             if version is not None:
-                self._stamp(version.newest)
-        own.stamp = max(self._stamp(namespace.purges.newest), namespace.purges.newest + 1)
+                self._writer.stamp(version.newest)
+        own.stamp = max(self._writer.stamp(namespace.purges.newest), namespace.purges.newest + 1)
         own.purges_received = namespace.received_purges.newest
         for tier in self.reader.tiers(namespace):
             await tier.reserve_stamp(namespace.name, own.stamp)
@@ -250,13 +255,13 @@ class Filler:
         held = False
         try:
             for tier in self.reader.tiers(namespace)[:1]:
-                if tier is not self.peers:
+                if tier is not self._writer.peers:
                     with contextlib.suppress(TierError):  # the lease expires anyway
                         held = await tier.release(Key(namespace.name, key), token)
         finally:
             was_local = self.leases.give_up(name, token)
-            if self.peers is not None and not self.leases.is_taken(name, self.loop.time()):
-                held = self.peers.gave_up(namespace.name, key, is_uncacheable=has_loaded) or held
+            if self._writer.peers is not None and not self.leases.is_taken(name, self.loop.time()):
+                held = self._writer.peers.gave_up(namespace.name, key, is_uncacheable=has_loaded) or held
             if was_local and has_loaded:
                 self._end_load(namespace, key)
             else:
@@ -274,6 +279,100 @@ class Filler:
             timer.cancel()
             self.waiting -= 1
             callers.waiters.discard(waiter)
+
+    # -- storing the loaded value
+
+    async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
+        """Store a loaded value unless something has invalidated it since the load began. Raises Refused."""
+        tiers = self._writer.targets(namespace, affinity_of(namespace, put_request))
+        try:
+            return await self._fill(namespace, key, put_request, tiers)
+        except Refused:
+            await self.release(namespace, key, put_request.token)
+            raise
+
+    def stop(self) -> None:
+        self._copying.cancel()
+
+    async def _fill(self, namespace: Namespace, key: bytes, put_request: PutRequest, tiers: Sequence[Tier]) -> WriteResult:
+        name = Key(namespace.name, key)
+        lease = self._valid_lease(namespace, key, put_request)
+        behind = await self._writer.above(namespace, key, lease.behind)
+        if behind is not None and behind is not lease.behind and behind.newest >= lease.stamp:
+            self._refuse()
+        record = self._writer.record(namespace, put_request, self._writer.version_after(behind, lease.stamp))
+        self._remember(RecentFill(namespace, key, record.tags, record.version, behind, self._writer.clock.last))
+        writes = WriteProgress(name, self._writer.encoded(namespace, record) if tiers else b"", self._writer.left_ms(record))
+        is_awaited = len(tiers) < 2 or namespace.policy.coherence == "linearizable"
+        for tier in tiers if is_awaited else tiers[:1]:
+            holds_lease = lease.shared and tier is self._writer.tiers(namespace)[0]
+            if not await self._offer(namespace, writes, tier, lease.token if holds_lease else 0):
+                self._refuse()
+        if lease.shared and tiers[0] is not self._writer.tiers(namespace)[0]:
+            await self._writer.evict_other_copies(namespace, name, record.version, tiers)  # which ends the lease there
+        require_tiers(namespace, writes)
+        self._valid_lease(namespace, key, put_request)
+        self.leases.use(name_of(namespace.name, key), lease.token, self.loop.time())
+        self.stats.fills += 1
+        outcome = self._writer.store_in_l1(namespace, key, record, writes.stored, failure_reasons(writes))
+        if is_awaited:
+            await self._writer.notify_written(Write(*name, record.version, record.affinity, is_fill=True))
+        elif len(self._copying) < COPYING_MAX:
+            self._copying.start(self._copy_to_l3(namespace, writes, record, tiers[1]))
+        return outcome
+
+    def _remember(self, fill: RecentFill) -> None:
+        fills = self._writer.recent_fills
+        name = name_of(fill.namespace.name, fill.key)
+        fills[name] = fill
+        fills.move_to_end(name)
+        if len(fills) > RECENT_FILLS_MAX:
+            fills.popitem(last=False)
+
+    def _valid_lease(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> OwnLease:
+        """Return the fill's lease if the agent can show that nothing it has received invalidates the load. Raises Refused."""
+        lease = self.leases.get(name_of(namespace.name, key), put_request.token, self.loop.time())
+        if lease is None or lease.is_outdated or lease.begun <= namespace.missed_before:
+            self._refuse()
+        purges = namespace.purges
+        if lease.stamp <= purges.latest(put_request.tags) or (put_request.tags and lease.stamp <= purges.forgotten):
+            self._refuse()
+        received = namespace.received_purges
+        if lease.purges_received < max(received.latest(put_request.tags), received.forgotten if put_request.tags else 0):
+            self._refuse()
+        return lease
+
+    async def _offer(self, namespace: Namespace, writes: WriteProgress, tier: Tier, token: int) -> bool:
+        """Write a loaded value to a tier, and return False if the tier has seen it invalidated. A failure is not retried."""
+        try:
+            result = await tier.put(writes.name, writes.data, writes.ttl_ms, token=token)
+        except TierError as error:
+            writes.failed.append((tier, error))
+            return True
+        if isinstance(result, Older):
+            self._writer.keep_newer(namespace, writes.name.key, self._writer.decoded(result.record), tier.name)
+        if isinstance(result, Older | Void):
+            return False
+        writes.stored.append(tier.name)
+        return True
+
+    async def _copy_to_l3(self, namespace: Namespace, writes: WriteProgress, record: Record, tier: Tier) -> None:
+        """Share a loaded value with other regions behind the response. If L3 has a newer write, withdraw the value."""
+        try:
+            result = await tier.put(writes.name, writes.data, writes.ttl_ms)
+        except TierError:
+            result = None
+        newer = self._writer.newest_version(None, result.record) if isinstance(result, Older) else None
+        if newer is None:
+            await self._writer.notify_written(Write(*writes.name, record.version, record.affinity, is_fill=True))
+            return
+        self.stats.superseded += 1
+        self._writer.store.supersede(namespace, writes.name.key, newer)
+        await self._writer.queues[L2].invalidate_now(writes.name, newer)
+
+    def _refuse(self) -> NoReturn:
+        self.stats.fills_invalidated += 1
+        raise Refused("fill_void", "not stored: the fill lease expired or a concurrent write occurred; use the loaded value, or read again")
 
 
 def _needs_load(result: ReadResult, request: FillRequest) -> bool:

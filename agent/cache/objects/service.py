@@ -16,7 +16,6 @@ from agent.cache.objects.core.leases import Leases
 from agent.cache.objects.core.policy import LOCAL, resolve
 from agent.cache.objects.core.store import FRESH, Namespace, ObjectStore, name_of
 from agent.cache.objects.core.version import Version, covers
-from agent.cache.objects.fill_writer import FillWriter
 from agent.cache.objects.filling import Filler, FillRequest
 from agent.cache.objects.interfaces import (
     L1,
@@ -100,7 +99,7 @@ class ObjectService:
     """The object cache. `tiers` is ordered nearest first. All methods run on the event loop.
 
     A read first tries `peek`, which uses only L1. On a miss, concurrent reads of a key share one `flight` through the `Reader`. The
-    `Filler` grants leases to load a missing value, which the `FillWriter` stores, and the `Writer` handles puts and deletes. Linearizable
+    `Filler` grants leases to load a missing value and stores it, and the `Writer` handles puts and deletes. Linearizable
     namespaces go through `LinearizableAccess`. `Purges` follows the tiers' logs, and `Coherence` installs the other invalidation hooks.
     """
 
@@ -141,9 +140,8 @@ class ObjectService:
         }
         self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after, self.purges)
         self.writer = Writer(self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s)
-        self.filler = Filler(self.reader, self.leases, self.stats, self._peek, self.flight, self.writer.stamp, config.waiters_max)
+        self.filler = Filler(self.reader, self.writer, self._peek, self.flight, config.waiters_max)
         self.writer.on_stored = self.filler.on_stored
-        self._fill_writer = FillWriter(self.writer, self.filler.release)
         self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
@@ -156,7 +154,6 @@ class ObjectService:
         """Lists the fleet's most requested objects, up to a limit (see `agent.cache.objects.hot`)."""
         self.endings: list[Callable[[], Awaitable[None]]] = []
         """Shutdown callbacks registered by the service's components."""
-        self._oracle: VersionOracle | None = None
         self._flights: dict[tuple[str, bytes], asyncio.Future[ReadResult | None]] = {}
         self._publishing = TaskSet()
         self._unnamed = 0
@@ -189,7 +186,7 @@ class ObjectService:
 
     @peers.setter
     def peers(self, peers: PeerTier | None) -> None:
-        self.writer.peers = self.filler.peers = peers
+        self.writer.peers = peers
         self.tier_selector.have(peers)
 
     @property
@@ -202,11 +199,11 @@ class ObjectService:
 
     @property
     def version_oracle(self) -> VersionOracle | None:
-        return self._oracle
+        return self.writer.oracle
 
     @version_oracle.setter
     def version_oracle(self, oracle: VersionOracle | None) -> None:
-        self._oracle = self.writer.oracle = oracle
+        self.writer.oracle = oracle
 
     @property
     def warrants(self) -> ReadTracker | None:
@@ -363,7 +360,7 @@ class ObjectService:
         if oracle is not None and put_request.expect is not None:
             outcome = await self._linearizable.compare_and_set(namespace, key, put_request, oracle)
         elif put_request.token:
-            outcome = await self._fill_writer.put(namespace, key, put_request)
+            outcome = await self.filler.put(namespace, key, put_request)
         elif put_request.expect is not None and self.peers is not None and not self.stores(namespace):
             outcome = await put_at_owner(self.writer, self.peers, namespace, key, put_request)
         else:
@@ -451,14 +448,10 @@ class ObjectService:
     def held(self, namespace_name: str, key: bytes) -> bytes | None:
         """Return the encoded record for a peer if L1 may serve it. The peer checks linearizable version floors itself."""
         namespace = self.store.namespaces.get(namespace_name)
-        peer_validates = namespace is not None and namespace.policy.coherence == "linearizable" and not namespace.guarded
-        item = (
-            namespace.items.get(key)
-            if namespace is not None and peer_validates
-            else self.peek(namespace, key, peer=True)
-            if namespace is not None
-            else None
-        )
+        if namespace is None:
+            return None
+        peer_validates = namespace.policy.coherence == "linearizable" and not namespace.guarded
+        item = namespace.items.get(key) if peer_validates else self.peek(namespace, key, peer=True)
         return records.encode(item.record) if item is not None else None
 
     def _flushed(self, key: Key, data: bytes) -> None:
@@ -523,7 +516,7 @@ class ObjectService:
         if self._polling is not None:
             self._polling.cancel()
         self.purges.stop()
-        self._fill_writer.stop()
+        self.filler.stop()
         await self.reader.close()
         for flight in list(self._flights.values()):
             flight.cancel()

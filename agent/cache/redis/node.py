@@ -10,10 +10,9 @@ from hiredis import ReplyError
 from agent.cache.redis.breaker import CLOSED, Breaker
 from agent.cache.redis.config import TierConfig
 from agent.cache.redis.connect import connect, renew_logins
-from agent.cache.redis.connection import Connection, Reply
-from agent.cache.redis.interfaces import Reason, TierError
+from agent.cache.redis.connection import Argument, Connection, Reply
+from agent.cache.redis.interfaces import Key, Reason, TierError
 from agent.cache.redis.layout import KeyLayout
-from agent.cache.redis.node_sweep import NodeSweep
 from agent.cache.redis.scripts import Script
 from agent.cache.redis.tracking import Tracker
 from agent.runtime.shielding import shielded
@@ -44,6 +43,39 @@ _WRITES: Final[dict[str, Reason]] = {"READONLY": "read_only", "MISCONF": "read_o
 WRITE_ONLY_FAILURES: Final = frozenset(_WRITES.values())
 """Failure reasons that do not affect reads."""
 NO_OFFSET: Final = "-1"
+SCAN_COUNT: Final = 500
+"""Keys scanned per step, which takes the server about 0.2 ms."""
+STEP_TIMEOUT_S: Final = 1.0
+START: Final = b"0"
+"""The cursor before the first step, and after the last."""
+
+
+class NodeSweep:
+    """Unlinks one node's records that `wanted` selects. `on_error` gets a rejected command and its error."""
+
+    def __init__(self, names: KeyLayout, wanted: Callable[[Key], bool], on_error: Callable[[str, str], object]) -> None:
+        self.count = 0
+        self._names = names
+        self._wanted = wanted
+        self._on_error = on_error
+        self._cursor = START
+
+    async def step(self, connection: Connection) -> bool:
+        """Sweep some keys, and return whether more remain. Raises TierError."""
+        self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", SCAN_COUNT)
+        matching = [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
+        for result in await asyncio.gather(*(self._call(connection, "UNLINK", name) for name in matching), return_exceptions=True):
+            if isinstance(result, BaseException):  # the key may have moved, so the sweep must be repeated
+                raise result
+        self.count += len(matching)
+        return bool(self._cursor != START)
+
+    async def _call(self, connection: Connection, command: str, *arguments: Argument) -> Reply:
+        reply = await connection.call(command, *arguments, timeout_s=STEP_TIMEOUT_S)
+        if isinstance(reply, ReplyError):
+            self._on_error(command, str(reply))
+            raise TierError("protocol", str(reply))
+        return reply
 
 
 async def remove_restored_records(connection: Connection, config: TierConfig) -> None:

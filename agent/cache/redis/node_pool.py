@@ -1,4 +1,4 @@
-"""Tracks which Redis node serves each key.
+"""Tracks which Redis node serves each key, from the configuration, the Sentinels or the cluster.
 
 The topology is fetched at startup, every `refresh` seconds, after MOVED, a node failure or a Sentinel's announcement, and
 repeatedly while a node is unhealthy.
@@ -11,15 +11,17 @@ from itertools import cycle
 from random import Random
 from typing import Any, Final
 
+from hiredis import ReplyError
+
 from agent.cache.redis.breaker import CLOSED
 from agent.cache.redis.cluster.slots import SLOTS, key_slot
 from agent.cache.redis.config import TierConfig
 from agent.cache.redis.connect import connect
-from agent.cache.redis.connection import Connection, Reply
+from agent.cache.redis.connection import Argument, Connection, Reply
 from agent.cache.redis.interfaces import FAILOVER_WINDOW_S, TierError
 from agent.cache.redis.node import Node
-from agent.cache.redis.topology import Place, Share, places_of, query_cluster, query_sentinels
 from agent.cache.redis.tracking import Tracker
+from agent.cache.redis.validate import split_place
 from agent.runtime.task_set import TaskSet
 
 REFRESH_S_MIN: Final = 0.05
@@ -34,6 +36,83 @@ PROBE_KEYS_MAX: Final = 100_000
 CHANNEL: Final = b"+switch-master"
 PING_S: Final = 2.0
 RETRY_S: Final = 1.0
+Place = tuple[str, int]
+Share = tuple[int, int, Place]
+"""First and last slot, and their primary."""
+
+
+def parse_slots(reply: Reply, asked: Place) -> list[Share]:
+    """Parse a CLUSTER SLOTS reply. An empty host means the queried node. Raises TierError if it is malformed."""
+    ranges: list[Share] = []
+    try:
+        for first, last, primary, *_ in reply:
+            host = bytes(primary[0] or b"").decode() or asked[0]
+            ranges.append((int(first), int(last), (host if host != "?" else asked[0], int(primary[1]) or asked[1])))
+    except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:
+        raise TierError("protocol", f"CLUSTER SLOTS: {error}") from None
+    if any(not 0 <= first <= last < SLOTS for first, last, _ in ranges):
+        raise TierError("protocol", "CLUSTER SLOTS: slots out of range")
+    return ranges
+
+
+async def query_sentinels(config: TierConfig, addresses: Sequence[Place], current: Place | None) -> Place:
+    """Return the first primary reported by a Sentinel that confirms its role. The healthy `current` one needs no confirmation.
+
+    Raises the last TierError if all Sentinels fail.
+    """
+    last_error = TierError("gone", "no Sentinel")
+    for host, port in addresses:
+        try:
+            reply = await _ask(config, (host, port), ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", config.master), sentinel=True)
+            if reply is None:
+                raise TierError("gone", f"the Sentinel {host}:{port} knows no {config.master!r}")
+            address = (bytes(reply[0]).decode(), int(reply[1]))
+            if address == current or (await _ask(config, address, ("ROLE",)))[0] == b"master":
+                return address
+            raise TierError(
+                "read_only", f"{address[0]}:{address[1]} is not a primary, although the Sentinel {host}:{port} reports it as one"
+            )
+        except TierError as error:
+            last_error = error
+        except (TypeError, ValueError, IndexError, UnicodeDecodeError) as error:
+            last_error = TierError("protocol", f"the Sentinel {host}:{port}: {error}")
+    raise last_error
+
+
+async def query_cluster(config: TierConfig, connections: Sequence[tuple[Place, Connection]], seeds: Sequence[Place]) -> list[Share]:
+    """Return the slot map from the first node that responds. Raises the last TierError if all fail."""
+    last_error = TierError("gone", "no node")
+    command: tuple[Argument, ...] = ("CLUSTER", "SLOTS")
+    for address, connection in connections:
+        try:
+            return parse_slots(_checked(await connection.call(*command)), address)
+        except TierError as error:
+            last_error = error
+    for address in seeds:
+        try:
+            return parse_slots(await _ask(config, address, command), address)
+        except TierError as error:
+            last_error = error
+    raise last_error
+
+
+async def _ask(config: TierConfig, address: Place, command: tuple[Argument, ...], sentinel: bool = False) -> Reply:
+    connection = await connect(config, *address, sentinel=sentinel)
+    try:
+        return _checked(await connection.call(*command, timeout_s=config.connect_timeout))
+    finally:
+        connection.close()
+
+
+def _checked(reply: Reply) -> Reply:
+    if isinstance(reply, ReplyError):
+        raise TierError("protocol", str(reply))
+    return reply
+
+
+def places_of(config: TierConfig) -> list[Place]:
+    """Return the addresses of a validated configuration's nodes."""
+    return [address for address in map(split_place, config.nodes) if address is not None]
 
 
 async def follow_failovers(config: TierConfig, sentinels: Sequence[Place], on_change: Callable[[Place], None]) -> None:

@@ -7,15 +7,14 @@ from functools import partial
 from random import Random
 from secrets import randbelow
 from time import monotonic, perf_counter
-from typing import Final, Protocol
+from typing import Final
 
 from hiredis import ReplyError
 
 from agent.cache.objects.core.version import Version, encode
 from agent.cache.redis import layout, purge_ledger
-from agent.cache.redis.batch import AT_ONCE_MAX, Call, call_each, get_each
 from agent.cache.redis.breaker import CLOSED
-from agent.cache.redis.client import Client
+from agent.cache.redis.client import AT_ONCE_MAX, Call, Client, call_each, get_each
 from agent.cache.redis.config import TierConfig
 from agent.cache.redis.connection import Argument, Reply
 from agent.cache.redis.interfaces import (
@@ -36,10 +35,11 @@ from agent.cache.redis.interfaces import (
     Wait,
 )
 from agent.cache.redis.ledger_watch import LedgerWatch
+from agent.cache.redis.node import NodeSweep
 from agent.cache.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RENEW, RISE, Script, wall_ms
-from agent.cache.redis.stats import TierStats
 from agent.core.clocks import hybrid
 from agent.core.clocks.hybrid import physical_ms
+from agent.core.histogram import Histogram
 
 _RECORD_HEAD: Final = bytes((layout.MAGIC, layout.FORMAT, 0, 0))
 STEP_MS: Final = 1_000
@@ -50,59 +50,27 @@ HELD_MAX: Final = 65_536
 MARGIN_MS: Final = 10_000
 """How long a namespace's newest stamp is kept after the server's clock has passed it."""
 ROUNDING_MS: Final = 2
+LATENCY_BOUNDS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 
 
-class RunScript(Protocol):
-    async def __call__(self, script: Script, name: bytes, args: tuple[Argument, ...], *, write: bool = True) -> Reply: ...
+class TierStats:
+    """Counters since the start."""
 
+    def __init__(self) -> None:
+        self.operations: dict[tuple[str, str], int] = {}
+        """Counts by (operation, outcome). Each key of a batch counts separately."""
+        self.errors: dict[str, int] = {}
+        """By TierError's reason."""
+        self.latency = Histogram(LATENCY_BOUNDS_S)
+        """Latency of the calls that received a reply."""
 
-class NewestStamps:
-    """Records the stamps that are ahead of a tier's clock, so that a purge can be stamped above every earlier write and load.
+    def count(self, operation: str, outcome: str) -> None:
+        key = (operation, outcome)
+        self.operations[key] = self.operations.get(key, 0) + 1
 
-    A failure to record a stamp fails no put and no load: a conditional put that has taken effect must be reported as such.
-    """
-
-    def __init__(self, names: layout.KeyLayout, run_script: RunScript) -> None:
-        self._names = names
-        self._run_script = run_script
-        self._server_offset_ms: float | None = None
-        """The most by which the server's clock exceeds our monotonic one."""
-
-    def on_server_time(self, server_ms: int, sent_at: float) -> None:
-        """Note the time in the reply to a script that was sent at this monotonic time. It is 0 if scripts cannot read it."""
-        if server_ms:
-            self._server_offset_ms = server_ms - sent_at * 1000
-
-    async def get(self, namespace: str) -> int:
-        """See `Tier.newest_stamp`."""
-        server_ms, ahead = await self._run_script(NOW_AND_VALUE, self._names.newest(namespace), (), write=False)
-        return max(hybrid.make(server_ms), hybrid.decode(ahead) if len(ahead) == hybrid.STAMP_BYTES else 0)
-
-    async def reserve(self, namespace: str, stamp: int, margin_ms: int) -> None:
-        """See `Tier.reserve_stamp`."""
-        if self._server_offset_ms is None:
-            return
-        lead_ms = hybrid.physical_ms(stamp) - int(monotonic() * 1000 + self._server_offset_ms)
-        if lead_ms > ROUNDING_MS:
-            await self._raise(namespace, stamp + hybrid.make(margin_ms), lead_ms + margin_ms)
-
-    async def on_puts(self, puts: Sequence[tuple[Key, bytes, Reply]], sent_at: float) -> None:
-        """Record the stamps of stored values, given each record and the reply to its put."""
-        ahead: dict[str, tuple[int, int]] = {}
-        for key, record, reply in puts:
-            if not isinstance(reply, list) or reply[0] != 1 or layout.is_tombstone(record):
-                continue
-            stamp, server_ms = layout.stamp(record), reply[1]
-            self.on_server_time(server_ms, sent_at)
-            lead_ms = hybrid.physical_ms(stamp) - server_ms
-            if server_ms and lead_ms > 0:
-                ahead[key.namespace] = max((stamp, lead_ms), ahead.get(key.namespace, (0, 0)))
-        for namespace, (stamp, lead_ms) in ahead.items():
-            await self._raise(namespace, stamp, lead_ms)
-
-    async def _raise(self, namespace: str, stamp: int, lead_ms: int) -> None:
-        with suppress(TierError):
-            await self._run_script(RISE, self._names.newest(namespace), (hybrid.encode(stamp), lead_ms + MARGIN_MS))
+    def fail(self, operation: str, reason: str) -> None:
+        self.count(operation, "error")
+        self.errors[reason] = self.errors.get(reason, 0) + 1
 
 
 class LeaseRenewer:
@@ -151,19 +119,12 @@ class LeaseRenewer:
                 renewing.append((name, token))
             for held, call, reply in zip(renewing, calls, await call_each(self._client, calls, write=True), strict=True):
                 if type(reply) is ReplyError and str(reply).startswith("NOSCRIPT"):
-                    reply = await self._eval(call)
+                    name, command = call
+                    reply = await _or_error(self._client.call(name, ("EVAL", RENEW.text, *command[2:]), write=True))
                 if isinstance(reply, TierError):
                     self._stats.fail("lease", reply.reason)  # the next renewal may still be in time
                 elif reply != 1:
                     self._held.pop(held, None)  # invalidated by a write or taken over; the fill will be rejected
-
-    async def _eval(self, call: Call) -> Reply | TierError:
-        """Repeat a renewal with EVAL, if Redis has not cached the script."""
-        name, command = call
-        try:
-            return await self._client.call(name, ("EVAL", RENEW.text, *command[2:]), write=True)
-        except TierError as error:
-            return error
 
     def stop(self) -> None:
         if self._renewing is not None:
@@ -181,7 +142,8 @@ class RedisTier:
         self.client = Client(config, self.names.probe, random)
         self.holding = LeaseRenewer(self.client, self.stats)
         self._ledgers = LedgerWatch(self.client)
-        self._newest = NewestStamps(self.names, self.run_script)
+        self._server_offset_ms: float | None = None
+        """The most by which the server's clock exceeds our monotonic one."""
         self.script_errors: dict[str, str] = {}
         """The server's error for each script whose last run it rejected, by SHA-1."""
         self.on_script_error: Callable[[str], None] = lambda _: None
@@ -263,7 +225,7 @@ class RedisTier:
         began, sent_at = perf_counter(), monotonic()
         found: list[Stored | Older | TierError] = []
         replies = await call_each(self.client, calls, write=True)
-        await self._newest.on_puts([(key, record, reply) for (key, record, _), reply in zip(items, replies, strict=True)], sent_at)
+        await self._on_puts([(key, record, reply) for (key, record, _), reply in zip(items, replies, strict=True)], sent_at)
         for reply, (key, record, ttl_ms) in zip(replies, items, strict=True):
             if type(reply) is ReplyError:  # `_put` loads a missing script or handles the error
                 reply = await _or_error(self._put_one("put", key, record, ttl_ms, b"0"))
@@ -317,7 +279,7 @@ class RedisTier:
         ledger, args = self.names.purge_ledger(namespace), (position, purge_ledger.PAGE_ENTRIES_MAX)
         sent_at = monotonic()
         named, flat, exists, server_ms = await self._timed("tag", self.run_script(purge_ledger.READ, ledger, args, write=False))
-        self._newest.on_server_time(server_ms, sent_at)
+        self._on_server_time(server_ms, sent_at)
         if not exists and self.config.mode == "cluster":
             await self._create_ledger(namespace)
         head, start, trimmed_ms, relayed = named
@@ -359,12 +321,6 @@ class RedisTier:
             stamps.append(exact if physical_ms(exact) >= purged_ms else _last_stamp(purged_ms))
         return LastPurges(stamps, generation)
 
-    async def newest_stamp(self, namespace: str) -> int:
-        return await self._timed("tag", self._newest.get(namespace))
-
-    async def reserve_stamp(self, namespace: str, stamp: int, margin_ms: int = 0) -> None:
-        await self._newest.reserve(namespace, stamp, margin_ms)
-
     async def open_generation(self, namespace: str) -> int:
         candidate = 1 + randbelow(1 << 32)
         return int(await self._timed("tag", self.run_script(purge_ledger.OPEN, self.names.purge_ledger(namespace), (candidate,))))
@@ -392,7 +348,7 @@ class RedisTier:
         sent_at = monotonic()
         try:
             reply = await self._timed(operation, self.run_script(PUT, name, args, write=not bypasses))
-            await self._newest.on_puts([(key, record, reply)], sent_at)
+            await self._on_puts([(key, record, reply)], sent_at)
             return self._put_result(operation, reply)
         finally:
             if token:
@@ -462,6 +418,61 @@ class RedisTier:
             values.append(value)
         self.stats.latency.add(perf_counter() - began)
         return values
+
+    # -- stamps ahead of the server's clock, which are recorded so that a purge can be stamped above every earlier write and load
+
+    async def newest_stamp(self, namespace: str) -> int:
+        return await self._timed("tag", self._read_newest(namespace))
+
+    def _on_server_time(self, server_ms: int, sent_at: float) -> None:
+        """Note the time in the reply to a script that was sent at this monotonic time. It is 0 if scripts cannot read it."""
+        if server_ms:
+            self._server_offset_ms = server_ms - sent_at * 1000
+
+    async def _read_newest(self, namespace: str) -> int:
+        server_ms, ahead = await self.run_script(NOW_AND_VALUE, self.names.newest(namespace), (), write=False)
+        return max(hybrid.make(server_ms), hybrid.decode(ahead) if len(ahead) == hybrid.STAMP_BYTES else 0)
+
+    async def reserve_stamp(self, namespace: str, stamp: int, margin_ms: int = 0) -> None:
+        if self._server_offset_ms is None:
+            return
+        lead_ms = physical_ms(stamp) - int(monotonic() * 1000 + self._server_offset_ms)
+        if lead_ms > ROUNDING_MS:
+            await self._raise_newest(namespace, stamp + hybrid.make(margin_ms), lead_ms + margin_ms)
+
+    async def _on_puts(self, puts: Sequence[tuple[Key, bytes, Reply]], sent_at: float) -> None:
+        """Record the stamps of stored values, given each record and the reply to its put."""
+        ahead: dict[str, tuple[int, int]] = {}
+        for key, record, reply in puts:
+            if not isinstance(reply, list) or reply[0] != 1 or layout.is_tombstone(record):
+                continue
+            stamp, server_ms = layout.stamp(record), reply[1]
+            self._on_server_time(server_ms, sent_at)
+            lead_ms = physical_ms(stamp) - server_ms
+            if server_ms and lead_ms > 0:
+                ahead[key.namespace] = max((stamp, lead_ms), ahead.get(key.namespace, (0, 0)))
+        for namespace, (stamp, lead_ms) in ahead.items():
+            await self._raise_newest(namespace, stamp, lead_ms)
+
+    async def _raise_newest(self, namespace: str, stamp: int, lead_ms: int) -> None:
+        """A failure fails no put and no load: a conditional put that has taken effect must be reported as such."""
+        with suppress(TierError):
+            await self.run_script(RISE, self.names.newest(namespace), (hybrid.encode(stamp), lead_ms + MARGIN_MS))
+
+
+async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
+    """Unlink the records that `wanted` selects and return their number. Concurrent writes may remain. Raises TierError."""
+    count = 0
+    for node in list(tier.client.node_pool.serving):
+        node_sweep = NodeSweep(tier.names, wanted, tier.client.denials.note)
+        has_more = True
+        while has_more:
+            connection = node.connection()
+            if connection is None:
+                raise TierError("gone", node.name)
+            has_more = await node_sweep.step(connection)
+        count += node_sweep.count
+    return count
 
 
 async def _or_error[T](work: Awaitable[T]) -> T | TierError:

@@ -8,8 +8,7 @@ import asyncio
 from itertools import islice
 from typing import Final
 
-from agent.cache.redis.batch import AT_ONCE_MAX, Call, call_each
-from agent.cache.redis.client import Client
+from agent.cache.redis.client import AT_ONCE_MAX, Call, Client, call_each
 from agent.cache.redis.interfaces import TierError
 from agent.cache.redis.tracking import Tracker
 

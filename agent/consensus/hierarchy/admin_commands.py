@@ -1,7 +1,6 @@
 """Admin commands that add or remove regions or transfer global leadership, accepted by any agent and executed by the leader."""
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -12,9 +11,8 @@ from agent.consensus.hierarchy.bootstrap import groups_of, member_of
 from agent.consensus.hierarchy.core.commands import Recover, Regroup
 from agent.consensus.hierarchy.group_state import GlobalState
 from agent.consensus.hierarchy.messages import HOPS_MAX, AdminRequest, AdminResponse
-from agent.consensus.hierarchy.messaging import GlobalMessenger
 from agent.consensus.hierarchy.region_replica import RegionReplica
-from agent.consensus.interfaces import Job
+from agent.consensus.interfaces import CallbackJob
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.member_state import draw_id
@@ -36,24 +34,6 @@ LOCAL_ACTIONS: Final = ("recover", "join")
 
 class RegionCommandError(Exception):
     """The command failed. The message is written for the operator."""
-
-
-class _RegroupJob(Job):
-    __slots__ = ("_future",)
-
-    def __init__(self, command: bytes, future: asyncio.Future[str]) -> None:
-        super().__init__(command, 0, 0, 0, safe=False, asked=time.monotonic())
-        self._future = future
-
-    def finish(self, outcome: Outcome) -> None:
-        self._resolve("the region has changed its global group meanwhile" if outcome.error else "")
-
-    def fail(self, reason: str, leader: int) -> None:
-        self._resolve(f"the region's group refused: {reason}; try again")
-
-    def _resolve(self, problem: str) -> None:
-        if not self._future.done():
-            self._future.set_result(problem)
 
 
 async def regroup(shared: GlobalState, action: str) -> None:
@@ -82,11 +62,13 @@ async def regroup(shared: GlobalState, action: str) -> None:
         group = groups.pop()
     change = Regroup(me, members, group, consensus.lifecycle.group_id)
     command = encode_command(Recover(change, floor_now()) if members.voters else change)
-    future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-    host.submit(_RegroupJob(command, future))
-    problem = await future
-    if problem:
-        raise RegionCommandError(problem)
+    future: asyncio.Future[tuple[str, Outcome | None]] = asyncio.get_running_loop().create_future()
+    host.submit(CallbackJob(command, lambda reason, outcome: None if future.done() else future.set_result((reason, outcome))))
+    reason, outcome = await future
+    if outcome is None:
+        raise RegionCommandError(f"the region's group refused: {reason}; try again")
+    if outcome.error:
+        raise RegionCommandError("the region has changed its global group meanwhile")
     consensus.emit_event(
         "consensus", f"region {shared.region} recreates the global group" if members.voters else "this region is waiting to be added"
     )
@@ -95,8 +77,7 @@ async def regroup(shared: GlobalState, action: str) -> None:
 class RegionCommands:
     Error = RegionCommandError
 
-    def __init__(self, shared: GlobalState, messenger: GlobalMessenger) -> None:
-        self._messenger = messenger
+    def __init__(self, shared: GlobalState) -> None:
         self._shared = shared
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, Answer] = {}
@@ -139,7 +120,7 @@ class RegionCommands:
         if replica is not None and replica.leads:
             self._execute(replica, command, reply)
             return 0
-        to = self._messenger.leader_name()
+        to = self._shared.leader_name()
         if len(self._waiting) >= RELAYS_MAX:
             del self._waiting[next(iter(self._waiting))]
         self._last += 1
@@ -147,7 +128,7 @@ class RegionCommands:
         if (
             command.hops > HOPS_MAX
             or not to
-            or not self._messenger.send(to, AdminRequest(command.hops, self._last, command.what, command.region))
+            or not self._shared.send(to, AdminRequest(command.hops, self._last, command.what, command.region))
         ):
             del self._waiting[self._last]
             reply(NO_LEADER)
@@ -170,7 +151,7 @@ class RegionCommands:
         self._route(AdminRequest(min(message.hops + 1, HOPS_MAX), ticket, message.what, message.region), on_result)
 
     def _send_reply(self, source: str, ticket: int, problem: str) -> None:
-        self._messenger.send(source, AdminResponse(ticket, problem[:512]))
+        self._shared.send(source, AdminResponse(ticket, problem[:512]))
 
     def _execute(self, replica: RegionReplica, command: AdminRequest, reply: Answer) -> None:
         members = replica.members

@@ -11,12 +11,11 @@ what time.
 
 import asyncio
 import time
-from collections.abc import Callable
 from math import inf
 from typing import Final, Protocol
 
 from agent.consensus.hierarchy.core.commands import Mark
-from agent.consensus.interfaces import Ready
+from agent.consensus.interfaces import Done, Ready
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.outcome import Outcome
 
@@ -36,9 +35,7 @@ class Group(Protocol):
     def applied(self) -> int:
         """Return the local copy's applied index, or 0 if it is empty or absent."""
 
-    def submit(
-        self, command: bytes, done: Callable[[str, Outcome | None], None], timeout_s: float = 0.0, *, safe: bool = False
-    ) -> None: ...
+    def submit(self, command: bytes, done: Done, timeout_s: float = 0.0, *, safe: bool = False) -> None: ...
 
 
 class _PendingRead:

@@ -8,6 +8,7 @@ import asyncio
 import time
 import traceback
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from random import Random, SystemRandom
 from typing import Final
@@ -17,7 +18,7 @@ from agent.consensus.hierarchy.core.part import LOG_BYTES, GlobalPart
 from agent.consensus.hierarchy.core.representative import ActingEffect, CommandApplied, Representative, ToRegion
 from agent.consensus.hierarchy.stats import GlobalStats
 from agent.consensus.host import Host
-from agent.consensus.interfaces import Job
+from agent.consensus.interfaces import CallbackJob, Job
 from agent.consensus.machine.envelope import seal
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.raft.config import RaftConfig
@@ -50,24 +51,6 @@ def global_config(timing: HierarchyTiming) -> RaftConfig:
         # Each write is a regional commit, so it counts as slow only after an election timeout.
         disk_slow_s=timing.election,
     )
-
-
-class _PendingPersist(Job):
-    """A write by the global core, proposed to the regional log."""
-
-    __slots__ = ("_replica",)
-
-    def __init__(self, replica: RegionReplica, command: bytes, now: float) -> None:
-        super().__init__(command, 0, 0, 0, safe=False, asked=now)
-        self._replica = replica
-
-    def finish(self, outcome: Outcome) -> None:
-        """Only update the count. `progress` observes the write in the state machine."""
-        self._replica.in_flight -= 1
-
-    def fail(self, reason: str, leader: int) -> None:
-        self._replica.in_flight -= 1
-        self._replica.refused(self.command, reason)
 
 
 class RegionReplica:
@@ -262,11 +245,15 @@ class RegionReplica:
         if not self.over:
             self._stats.kept += 1
             self.in_flight += 1
-            self.host.submit(_PendingPersist(self, command, time.monotonic()))
+            self.host.submit(CallbackJob(command, partial(self._on_persisted, command)))
 
-    def refused(self, command: bytes, reason: str) -> None:
-        """Retry a refused or uncertain write while this agent still leads. A duplicate has no effect."""
-        if not self.over:
+    def _on_persisted(self, command: bytes, reason: str, outcome: Outcome | None) -> None:
+        """Retry a refused or uncertain write while this agent still leads. A duplicate has no effect.
+
+        `progress` observes a successful write in the state machine.
+        """
+        self.in_flight -= 1
+        if outcome is None and not self.over:
             self._stats.kept_again += 1
             self._loop.call_later(BUSY_S if reason in ("read_only", "busy") else RETRY_S, self._retry, command)
 

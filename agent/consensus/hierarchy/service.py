@@ -9,37 +9,34 @@ import time
 import traceback
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from agent.cluster.gossip.facts import RegionEndpoint
-from agent.consensus.forwarder import Done
-from agent.consensus.hierarchy import messages, report
+from agent.consensus.hierarchy import messages
 from agent.consensus.hierarchy.admin_commands import RegionCommands
 from agent.consensus.hierarchy.bootstrap import rivals_of
 from agent.consensus.hierarchy.config import HierarchyConfig
 from agent.consensus.hierarchy.core.part import LIMITS
 from agent.consensus.hierarchy.forwarding import GlobalForwarder
 from agent.consensus.hierarchy.group_state import POLL_S, GlobalState
-from agent.consensus.hierarchy.messaging import GlobalMessenger
 from agent.consensus.hierarchy.reader import WANTED_S, GlobalReader
 from agent.consensus.hierarchy.region_replica import RegionReplica
 from agent.consensus.hierarchy.status import GlobalStatus
-from agent.consensus.interfaces import Job
+from agent.consensus.interfaces import CallbackJob, Consistency, Done
 from agent.consensus.machine.commands import SetLimits
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.query_server import QueryHandler, QueryServer
 from agent.consensus.raft import wire as raft_wire
-from agent.consensus.reader import Consistency
 from agent.consensus.remote_reads import Answer, RemoteReader
 from agent.consensus.replica.io import Changed, Receive
 from agent.consensus.replica.log import Members
-from agent.core.host_port import Place
+from agent.core.host_port import Place, join_address
 from agent.runtime.peers.wire import Frame
 
 if TYPE_CHECKING:
-    from agent.cluster.region_endpoints import EndpointsByRegion
+    from agent.consensus.gossip_directory import GossipDirectory
     from agent.consensus.service import Consensus
     from agent.runtime.tls.mutual import MutualTls
 
@@ -57,30 +54,6 @@ HAND_OVER_S: Final = 2.0
 """How long shutdown waits for a global leadership transfer."""
 
 
-class RegionDirectory(Protocol):
-    """Publishes and reads region endpoints. Implemented by `agent.consensus.gossip_directory`."""
-
-    def advertise_endpoint(self, group: str, endpoint: RegionEndpoint) -> None: ...
-    def endpoints(self, group: str) -> EndpointsByRegion: ...
-    def endpoint_of(self, group: str, name: str) -> RegionEndpoint | None: ...
-
-
-class _BootstrapJob(Job):
-    """Proposes the region's global membership to the regional log."""
-
-    __slots__ = ("_owner",)
-
-    def __init__(self, owner: Hierarchy, command: bytes) -> None:
-        super().__init__(command, 0, 0, 0, safe=False, asked=time.monotonic())
-        self._owner = owner
-
-    def finish(self, outcome: Outcome) -> None:
-        self._owner.bootstrapping = False
-
-    def fail(self, reason: str, leader: int) -> None:
-        self._owner.bootstrapping = False
-
-
 class Hierarchy(GlobalState):
     """One agent's participation in the global group.
 
@@ -94,7 +67,7 @@ class Hierarchy(GlobalState):
         group: str,
         cluster: str,
         region: str,
-        directory: RegionDirectory,
+        directory: GossipDirectory,
         own_place: Callable[[int], Place],
         keys: Callable[[], tuple[bytes, ...]],
         tls: MutualTls | None = None,
@@ -104,12 +77,11 @@ class Hierarchy(GlobalState):
         self.region_transport.on_replica = self._on_replica
         self.region_transport.on_service = lambda peer, payload: self._on_message(f"@{peer}", payload)
         self.region_transport.on_lost = self._on_lost
-        self.messenger = GlobalMessenger(self)
-        self.forwarder = GlobalForwarder(self.messenger, self.stats)
+        self.forwarder = GlobalForwarder(self, self.stats)
         self.reader = GlobalReader(self)
-        self.admin_commands = RegionCommands(self, self.messenger)
-        self.remote_reader = RemoteReader(consensus.replica_link, self.messenger.send_message)
-        self.query_server = QueryServer(self, self.messenger.send_message, consensus.messenger.when_writable)
+        self.admin_commands = RegionCommands(self)
+        self.remote_reader = RemoteReader(consensus.replica_link, self.send_query)
+        self.query_server = QueryServer(self, self.send_query, consensus.messenger.when_writable)
         self.bootstrapping = False
         self._previous_replica: RegionReplica | None = None
         """The previous replica, while its writes may still commit. The next one must wait for them."""
@@ -128,7 +100,7 @@ class Hierarchy(GlobalState):
         self._machine: Machine | None = None
         self._has_joined = False
         consensus.watchers.append(self._on_applied)
-        consensus.changed_watchers.append(self._on_changed)
+        consensus.changed_watchers.append(self._update_replica)
         consensus.lost_watchers.extend((self.forwarder.lost, self.query_server.lost))
         consensus.on_global_message = self._on_message
 
@@ -214,8 +186,7 @@ class Hierarchy(GlobalState):
     def _on_endpoints(self) -> None:
         part = self.part
         advertised = self.directory.endpoints(self.group)
-        for region, endpoints in advertised.items():
-            self.endpoints[region] = endpoints
+        self.endpoints.update(advertised)
         if len(self.endpoints) > REGIONS_MAX:
             self.endpoints = dict(list(advertised.items())[:REGIONS_MAX])
         if self.config.adopt_groups and part is not None and part.group:
@@ -249,9 +220,7 @@ class Hierarchy(GlobalState):
             self._previous_replica = None
         settled = host is not None and host.applier.term == host.term and self._previous_replica is None
         if replica is None and represents and host is not None and part is not None and settled:
-            self.replica = RegionReplica(
-                host, part, self.config.timing, self.stats, self.messenger.across, self._on_global_changed, self._on_broken
-            )
+            self.replica = RegionReplica(host, part, self.config.timing, self.stats, self.across, self._on_global_changed, self._on_broken)
             self.stats.acted += 1
             self.log.info("global_became_representative", region=self.region, term=host.term)
             self.replica.start()
@@ -286,7 +255,10 @@ class Hierarchy(GlobalState):
             self.log.info(
                 "global_bootstrapping", group=f"{found_command.group:x}", regions=[peer.name for peer in found_command.members.peers]
             )
-            host.submit(_BootstrapJob(self, encode_command(found_command)))
+            host.submit(CallbackJob(encode_command(found_command), self._on_bootstrap_done))
+
+    def _on_bootstrap_done(self, reason: str, outcome: Outcome | None) -> None:
+        self.bootstrapping = False
 
     def _unprepared_members(self, members: Members) -> list[str]:
         """The regional members that may not know the global commands yet, and would stop at the first one."""
@@ -298,7 +270,7 @@ class Hierarchy(GlobalState):
         now = time.monotonic()
         leader = self.consensus.leader_name() if self.replica is None and not self.is_alone else ""
         if leader and (not self.client_only or self.forwarder.in_flight or now - self.status_cache.request_started_at >= IDLE_POLL_S):
-            self.messenger.send(leader, self.status_cache.request(now, self.reader.wanted_until > now))
+            self.send(leader, self.status_cache.request(now, self.reader.wanted_until > now))
 
     def _resize_history(self) -> None:
         """Apply the global leader's `history_size` through the log, so that replicas of any version trim at the same entry."""
@@ -346,9 +318,6 @@ class Hierarchy(GlobalState):
             for watcher in self.watchers:
                 watcher(applied)
 
-    def _on_changed(self) -> None:
-        self._update_replica()
-
     # -- incoming messages
 
     def _on_message(self, source: str, payload: bytes) -> None:
@@ -369,7 +338,7 @@ class Hierarchy(GlobalState):
         elif isinstance(message, messages.RegionEnvelope):
             self._receive(message.sender, message.payload)
         elif isinstance(message, messages.StatusRequest):
-            self.messenger.send(source, self.status_response(message))
+            self.send(source, self.status_response(message))
         elif isinstance(message, messages.StatusResponse):
             self.on_status(message)
         elif isinstance(message, messages.Queries):
@@ -380,13 +349,13 @@ class Hierarchy(GlobalState):
 
     def _on_replica(self, region: str, frame: Frame) -> None:
         part = self.part
-        if part is None or frame.to != part.me or self.messenger.region_of(frame.sender) != region:
+        if part is None or frame.to != part.me or self.region_of(frame.sender) != region:
             self.region_transport.foreign_frames += 1
         elif self.replica is not None:
             self._receive(frame.sender, frame.payload)
         else:
             leader = self.consensus.leader_name()
-            if leader and self.messenger.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
+            if leader and self.send(leader, messages.RegionEnvelope(frame.sender, frame.payload)):
                 self.stats.relayed_to_representative += 1
             else:
                 self.stats.lost += 1
@@ -423,19 +392,19 @@ class Hierarchy(GlobalState):
         )
         applied = self.applied()
         age_s = self.reader.age_s()
-        region = self.messenger.region_of(leader) if leader else ""
+        region = self.region_of(leader) if leader else ""
         if not region and cached is not None:
             region = cached.region  # an agent without a replica has no member list
-        rows = report.regions(self, leader)
+        rows = self._region_rows(leader)
         return {
             "group": self.group,
             "group_id": f"{part.group:x}" if part is not None and part.group else "",
             "region": self.region,
             "member": part.me if part is not None else 0,
             "role": next((row["role"] for row in rows if row["region"] == self.region), "absent"),
-            "state": report.state(self),
+            "state": self._region_state(),
             "ready": bool(leader) and not self.consensus.off,
-            "reason": report.reason(self, leader),
+            "reason": self._reason(leader),
             "is_representative": self.consensus.name if replica is not None else self.consensus.leader_name(),
             "leader": leader,
             "leader_region": region,
@@ -448,7 +417,7 @@ class Hierarchy(GlobalState):
             "revision": part.machine.revision if part is not None else 0,
             "machine_time_ms": part.machine.time_ms if part is not None else 0,
             "in_flight": self.forwarder.in_flight,
-            "address": report.address(*self.place),
+            "address": join_address(*self.place) if self.place[1] else "",
             "regions": rows,
             "peers": self.region_transport.transport.peers(),
         }
@@ -464,7 +433,7 @@ class Hierarchy(GlobalState):
             return messages.StatusResponse(ticket, acting=False)
         age_s = self.reader.age_s()
         fresh_s = age_s if age_s < inf else -1.0
-        region = self.messenger.region_of(replica.leader) if replica.leader else ""
+        region = self.region_of(replica.leader) if replica.leader else ""
         commit = replica.core.commit
         return messages.StatusResponse(
             ticket,
@@ -485,7 +454,7 @@ class Hierarchy(GlobalState):
             self.reader.prove(message.index, requested_at - message.fresh_s)
 
     def _on_global_changed(self, changed: Changed) -> None:
-        name = self.messenger.region_of(changed.leader) if changed.leader else ""
+        name = self.region_of(changed.leader) if changed.leader else ""
         self.log.info("global_leader", region=name or "none", term=changed.term, role=changed.role, why=changed.why)
         self.consensus.emit_event(
             "consensus", f"region {name} leads globally in term {changed.term}" if name else "no region leads globally"

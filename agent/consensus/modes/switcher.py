@@ -366,15 +366,14 @@ class ModeSwitcher:
             reply(f"found {name!r}, expected {', '.join(NAMES)} or {AUTO}")
             return
         problem = self.problem(mode, pinned=pinned)
-        if problem or state.mode != BYZANTINE:
-            if problem:
-                reply(problem)
-            else:
-                self._propose(mode, pinned=pinned, why=why, reply=reply)
-            return
-        member.consents.agree(EpochProposal(state.number + 1, mode, pinned))
-        self._agreed_at = -inf
-        reply("")
+        if problem:
+            reply(problem)
+        elif state.mode != BYZANTINE:
+            self._propose(mode, pinned=pinned, why=why, reply=reply)
+        else:
+            member.consents.agree(EpochProposal(state.number + 1, mode, pinned))
+            self._agreed_at = -inf
+            reply("")
 
     def problem(self, mode: int, *, pinned: bool) -> str:
         """Return why the group cannot switch to this mode now, or an empty string."""

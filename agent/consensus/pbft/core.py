@@ -188,7 +188,7 @@ class Pbft:
         elif isinstance(event, io.Propose):
             self._propose(event)
         elif isinstance(event, io.Read):
-            self._read(event)
+            self.reads.request(event.ticket)  # `lease` is ignored, since Byzantine groups have no leases
         else:
             self._other(event)
         self._run_timers()
@@ -283,10 +283,6 @@ class Pbft:
             self.context.out += [Refused(ticket, reason, self.leader) for ticket, _ in event.items]
         else:
             self.requests.propose(event.items, event.kind)
-
-    def _read(self, event: io.Read) -> None:
-        """Start a read. `lease` is ignored, since Byzantine groups have no leases."""
-        self.reads.request(event.ticket)
 
     # -- time
 

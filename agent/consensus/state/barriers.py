@@ -13,9 +13,9 @@ from agent.consensus.state.claims import WAIT_S_MAX, Claim, lease_of, still_want
 from agent.consensus.state.conditions import BarrierEmpty, BarrierOpen
 from agent.consensus.state.context import StateContext
 from agent.consensus.state.kv import counted
-from agent.consensus.state.outcomes import answer_outcome, value_of
 from agent.consensus.state.responses import Barrier, Entered, ErrorDetails, Left
 from agent.consensus.state.waits import Wait
+from agent.consensus.state.writes import answer_outcome, value_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.json_bytes import name_json

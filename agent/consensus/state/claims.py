@@ -4,6 +4,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from agent.consensus.interfaces import Done
 from agent.consensus.machine import commands as c
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.outcome import Outcome
@@ -13,7 +14,6 @@ from agent.consensus.state.context import StateContext
 from agent.consensus.state.errors import of_outcome, of_reason
 from agent.consensus.state.kv import counted, ttl_of
 from agent.consensus.state.waits import Wait
-from agent.consensus.state.writes import WriteCallback
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 
@@ -127,7 +127,7 @@ class Claim:
             self._submit(c.LeaseKeep(self.lease), _ignore_outcome)
             self._schedule_keepalive()
 
-    def _submit(self, command: Struct, callback: WriteCallback) -> None:
+    def _submit(self, command: Struct, callback: Done) -> None:
         try:
             self.api.writes.submit_internal(encode_command(command), callback, COMMAND_S)
         except ApiError:

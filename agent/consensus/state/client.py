@@ -18,10 +18,10 @@ from agent.consensus.machine.sorted_keys import end_of_prefix
 from agent.consensus.state.context import StateContext
 from agent.consensus.state.errors import of_outcome, of_reason
 from agent.consensus.state.kv import PAGE_BYTES
-from agent.consensus.state.outcomes import value_of
 from agent.consensus.state.queries import ReadResponse
 from agent.consensus.state.watch_hub import Watch
 from agent.consensus.state.watches import check_room
+from agent.consensus.state.writes import value_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.json_bytes import from_base64
 

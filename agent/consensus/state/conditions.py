@@ -10,10 +10,11 @@ from msgspec import Struct
 from agent.consensus.machine.barriers import BARRIERS
 from agent.consensus.machine.locks import ELECTIONS
 from agent.consensus.machine.machine import Machine
-from agent.consensus.state.lock_encoding import election_json
+from agent.consensus.state.encoding import election_json
 from agent.consensus.state.responses import Election
-from agent.consensus.state.topics import Topic
 
+Topic = tuple[str, bytes]
+"""A part of the state machine and a name in it."""
 GONE: Final = 0
 """In place of a token or generation: the lease has ended, or another request has withdrawn the claim."""
 

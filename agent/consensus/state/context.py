@@ -10,12 +10,10 @@ from agent.consensus.machine.ticks import LAG_MS_MAX
 from agent.consensus.state.lease_owners import LeaseOwners
 from agent.consensus.state.reads import Reads
 from agent.consensus.state.remote_reads import RemoteReads
-from agent.consensus.state.remote_watches import RemoteWatchHub
 from agent.consensus.state.service import Service
 from agent.consensus.state.stats import StateStats
-from agent.consensus.state.topics import Topics
-from agent.consensus.state.waits import Waits
-from agent.consensus.state.watch_hub import Hub, WatchHub
+from agent.consensus.state.waits import Topics, Waits
+from agent.consensus.state.watch_hub import Hub, RemoteWatchHub, WatchHub
 from agent.consensus.state.writes import Writes
 from agent.runtime.api.server import ApiServer
 

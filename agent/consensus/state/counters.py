@@ -10,8 +10,8 @@ from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.state.bodies import CounterBody
 from agent.consensus.state.context import StateContext
-from agent.consensus.state.outcomes import answer_outcome, value_of
 from agent.consensus.state.responses import Added, Counter, CounterDeleted
+from agent.consensus.state.writes import answer_outcome, value_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 from agent.runtime.api.json_bytes import name_json

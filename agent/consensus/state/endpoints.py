@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Final
 
-from agent.consensus.state import barriers, bodies, counters, kv, leases, locks, responses, rules, txn, value, watches
+from agent.consensus.state import barriers, bodies, counters, kv, leases, locks, responses, rules, txn, watches
 from agent.consensus.state.context import StateContext
 from agent.consensus.state.declaration import StateEndpoint
 from agent.core.access import RequiredGrant
@@ -58,7 +58,7 @@ _KEYS: Final = (
     StateEndpoint(
         "GET",
         "kv/{name}",
-        value.get,
+        kv.get,
         summary="Get a key's raw value, or JSON if the client accepts it",
         name_description="the key",
         response=Media(_BYTES, json=responses.Item),

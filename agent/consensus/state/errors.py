@@ -3,7 +3,7 @@
 from typing import Final
 
 from agent.consensus.machine.outcome import Outcome
-from agent.consensus.state.record_encoding import item_json
+from agent.consensus.state.encoding import item_json
 from agent.consensus.state.responses import ErrorDetails
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.api.json_bytes import value_json

@@ -14,12 +14,13 @@ from agent.consensus.machine.records import Record
 from agent.consensus.machine.sorted_keys import end_of_prefix
 from agent.consensus.state.bodies import CasBody, Condition
 from agent.consensus.state.context import StateContext
+from agent.consensus.state.encoding import record_json
 from agent.consensus.state.errors import of_outcome, of_reason
-from agent.consensus.state.outcomes import answer_outcome, value_of
-from agent.consensus.state.record_encoding import record_json
-from agent.consensus.state.responses import Deleted, Page, Put
+from agent.consensus.state.responses import Deleted, Item, Page, Put
 from agent.consensus.state.service import ReadContext
 from agent.consensus.state.system_keys import visible_spans
+from agent.consensus.state.writes import answer_outcome, value_of
+from agent.runtime.api import wire
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError, bad
@@ -35,6 +36,40 @@ _CAS: Final = msgspec.json.Decoder(CasBody)
 WRITE_PARAMETERS: Final = frozenset(
     ("if_revision", "if_version", "if_value", "if_absent", "ttl", "lease", "timeout", "scope", "consistency", "max_staleness")
 )
+MEMO_BYTES_MAX: Final = 1_024
+"""Responses up to this size are cached with the parsed request, until the next write or the Date header changes."""
+
+
+def get(api: ReadContext, call: Call) -> None:
+    """The hottest operation, for which `setup.py` compiles this module."""
+    api.reads.add(call, _respond)
+
+
+def _respond(machine: Machine, call: Call) -> None:
+    plan = call.plan
+    record = machine.kv.records.get(plan.name)
+    revision = machine.revision
+    cached = plan.memo
+    if cached is not None and cached[0] is record and cached[1] == revision and cached[2] is wire.date():
+        call.write(cached[3])
+        return
+    if record is None:
+        raise ApiError(404, "not_found", "there is no such key", revision=revision)
+    if plan.sender.json:
+        item: Item = {**record_json(plan.name, record), "revision": revision}
+        call.answer(item, revision)
+        return
+    fields = b'ETag: "%d"\r\nPilotfish-Create: %d\r\nPilotfish-Version: %d\r\nPilotfish-Revision: %d\r\n' % (
+        record.mod,
+        record.create,
+        record.version,
+        revision,
+    )
+    if record.lease:
+        fields += b"Pilotfish-Lease: %d\r\n" % record.lease
+    call.reply(200, wire.OCTETS, record.value, fields)
+    if call.output is not None and len(call.output) <= MEMO_BYTES_MAX:
+        plan.memo = (record, revision, wire.date(), call.output)
 
 
 def put(api: StateContext, call: Call) -> None:

@@ -16,8 +16,8 @@ from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.state import system_keys
 from agent.consensus.state.errors import of_outcome, of_reason
-from agent.consensus.state.outcomes import value_of
 from agent.consensus.state.service import ReadContext, Service
+from agent.consensus.state.writes import value_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import UNKNOWN, ApiError
 from agent.runtime.api.plan import Route, parse_int

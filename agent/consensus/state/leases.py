@@ -15,7 +15,6 @@ from agent.consensus.state.bodies import LeaseBody, SessionBody
 from agent.consensus.state.context import MachineClock, StateContext
 from agent.consensus.state.kv import ttl_of
 from agent.consensus.state.lease_owners import attached_keys
-from agent.consensus.state.outcomes import answer_outcome, value_of
 from agent.consensus.state.responses import (
     Kept,
     LeaseDetails,
@@ -27,6 +26,7 @@ from agent.consensus.state.responses import (
     SessionEnded,
     SessionOpened,
 )
+from agent.consensus.state.writes import answer_outcome, value_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.json_bytes import key_json

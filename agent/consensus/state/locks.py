@@ -13,11 +13,11 @@ from agent.consensus.state.bodies import HoldBody
 from agent.consensus.state.claims import COMMAND_S, WAIT_S_MAX, Claim, lease_of, still_wanted
 from agent.consensus.state.conditions import LockTurn
 from agent.consensus.state.context import StateContext
+from agent.consensus.state.encoding import election_json, holder_json, lock_json
 from agent.consensus.state.kv import counted
-from agent.consensus.state.lock_encoding import election_json, holder_json, lock_json
-from agent.consensus.state.outcomes import answer_outcome, value_of
 from agent.consensus.state.queries import ReadResponse
 from agent.consensus.state.responses import ErrorDetails, Held, Holder, Queued, Released, Resigned
+from agent.consensus.state.writes import answer_outcome, value_of
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad

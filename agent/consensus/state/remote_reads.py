@@ -7,11 +7,12 @@ from typing import Final
 
 import msgspec
 
+from agent.consensus.interfaces import Consistency
 from agent.consensus.state.conditions import Condition
 from agent.consensus.state.declaration import is_remote_read
 from agent.consensus.state.errors import of_reason
 from agent.consensus.state.queries import LATEST, Hold, KeyChange, ReadRequest, ReadResponse, Update
-from agent.consensus.state.service import Consistency, Service
+from agent.consensus.state.service import Service
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 

@@ -1,16 +1,22 @@
-"""The regions that an operator has closed for good, as keys of the global group. Every method raises ApiError without a quorum."""
+"""The regions that an operator has closed for good, as keys of the global group. Reads and changes raise ApiError without a quorum."""
 
 import asyncio
-from typing import Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from agent.consensus.machine.commands import Delete, Put
 from agent.consensus.state.api import StateApi
 from agent.consensus.state.client import StateClient
 from agent.runtime.api.errors import ApiError
+from agent.runtime.ticks import until_tick
+
+if TYPE_CHECKING:
+    from agent.cluster.node import ClusterNode
 
 PREFIX: Final = b"pilotfish/documents/_regions/retired/"
 TIMEOUT_S: Final = 10.0
 RETRY_S: Final = 0.25
+ANNOUNCE_S: Final = 2.0
 
 
 class RetiredRegions:
@@ -34,6 +40,20 @@ class RetiredRegions:
     async def discard(self, region: str) -> None:
         if region in await self.names():
             await self._store.submit(Delete(PREFIX + region.encode()), _deadline())
+
+    async def announce(self, node: ClusterNode) -> None:
+        """Have a gateway announce the retired regions, so that key rotations and purges stop reporting them as unreachable.
+
+        Runs until cancelled. It queries the global group only while a region is unreachable.
+        """
+        loop = asyncio.get_running_loop()
+        while True:
+            await asyncio.sleep(until_tick(loop.time(), ANNOUNCE_S))
+            gateway = node.gateway
+            if gateway is not None and (unexplained := node.regions.unreachable().difference(gateway.retired)):
+                with suppress(ApiError, TimeoutError):
+                    names = await self.names()
+                    gateway.retired.extend(sorted(names & unexplained))
 
 
 def _deadline() -> float:

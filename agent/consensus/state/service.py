@@ -2,22 +2,12 @@
 
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import Literal, Protocol
+from typing import Protocol
 
+from agent.consensus.interfaces import Consistency, Done, Ready
 from agent.consensus.machine.machine import Machine
-from agent.consensus.machine.outcome import Outcome
 from agent.consensus.query_server import QueryHandler
 from agent.runtime.api.call import Call
-
-Consistency = Literal["linearizable", "lease", "stale"]
-
-Done = Callable[[str, Outcome | None], None]
-"""Called once, with ("", outcome) or (reason, None). After `timeout` or one of `core.replica.io.REFUSALS`, the command never takes effect.
-After `unknown`, it may.
-"""
-
-Ready = Callable[[str, int], None]
-"""Called once, with ("", applied index) or (reason, 0). The reason is one of `REFUSALS`, `timeout` or `stale`."""
 
 
 class Service(Protocol):

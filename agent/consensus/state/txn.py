@@ -10,11 +10,11 @@ from agent.consensus.machine.outcome import Outcome
 from agent.consensus.machine.sorted_keys import end_of_prefix
 from agent.consensus.state.bodies import NUMBERS, OPERATORS, CompareBody, OpBody, RangeOp, TxnBody
 from agent.consensus.state.context import StateContext
+from agent.consensus.state.encoding import item_json
 from agent.consensus.state.kv import counted
-from agent.consensus.state.outcomes import answer_outcome, value_of
-from agent.consensus.state.record_encoding import item_json
 from agent.consensus.state.responses import OperationResult, TxnResult
 from agent.consensus.state.system_keys import visible_spans
+from agent.consensus.state.writes import answer_outcome, value_of
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad

@@ -11,8 +11,8 @@ from agent.consensus.machine.records import Event
 from agent.consensus.machine.sorted_keys import end_of_prefix
 from agent.consensus.state.conditions import ElectionChange
 from agent.consensus.state.context import INTERRUPTED, StateContext
+from agent.consensus.state.encoding import event_json, event_text
 from agent.consensus.state.errors import leader_lost
-from agent.consensus.state.event_encoding import event_json, event_text
 from agent.consensus.state.kv import PAGE_BYTES
 from agent.consensus.state.queries import LATEST, ReadResponse
 from agent.consensus.state.reads import relay_response

@@ -7,7 +7,7 @@ import msgspec
 from agent.consensus.machine.records import Event
 from agent.consensus.state.bodies import SocketBody, WatchBody
 from agent.consensus.state.context import INTERRUPTED, StateContext
-from agent.consensus.state.event_encoding import event_json
+from agent.consensus.state.encoding import event_json
 from agent.consensus.state.kv import counted
 from agent.consensus.state.txn import range_of
 from agent.consensus.state.watch_hub import Watch

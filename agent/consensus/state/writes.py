@@ -7,10 +7,11 @@ for the oldest to finish. If the store has no room for a session, commands go wi
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Raw, Struct
 
+from agent.consensus.interfaces import Done
 from agent.consensus.machine.commands import Idempotent, SessionEnd, SessionKeep, SessionOpen
 from agent.consensus.machine.envelope import encode_command
 from agent.consensus.machine.outcome import Outcome
@@ -29,7 +30,18 @@ OPEN_S: Final = 5.0
 
 Answer = Callable[[Call, Outcome], None]
 """Responds to the call from a successful outcome. May raise ApiError."""
-WriteCallback = Callable[[str, Outcome | None], None]
+
+
+def value_of(outcome: Outcome) -> Any:
+    """Return an outcome's value, whose shape depends on the command (`consensus/machine/commands.py`)."""
+    return outcome.value
+
+
+def answer_outcome(call: Call, document: Any, outcome: Outcome, status: int = 200, fields: bytes = b"") -> None:
+    """Send a JSON response with the outcome's revision and replay headers."""
+    if outcome.replayed:
+        fields += b"Pilotfish-Replayed: true\r\n"
+    call.answer(document, outcome.revision, status, fields)
 
 
 class Write:
@@ -37,7 +49,7 @@ class Write:
 
     __slots__ = ("data", "deadline", "on_result", "request", "session", "tried", "writes")
 
-    def __init__(self, writes: Writes, data: bytes, heard: WriteCallback, deadline: float) -> None:
+    def __init__(self, writes: Writes, data: bytes, heard: Done, deadline: float) -> None:
         self.writes = writes
         self.data = data
         self.on_result = heard
@@ -110,7 +122,7 @@ class Writes:
         else:
             self.submit_internal(data, callback, plan.timeout_s)
 
-    def submit_internal(self, data: bytes, callback: WriteCallback, timeout_s: float) -> None:
+    def submit_internal(self, data: bytes, callback: Done, timeout_s: float) -> None:
         """Submit a command under the agent's session. `callback` is called once, later. Raises ApiError if the queue is full."""
         now = self._loop.time()
         write = Write(self, data, callback, now + timeout_s)

@@ -50,10 +50,9 @@ class ConsensusFeature(Feature):
             control.report("consensus", self._report)
             control.report("commands", self._commands_report)
         if node.config.wan is not None and (global_state := agent.get(GLOBAL_STATE)):
-            from agent.consensus.hierarchy.retired_regions import announce_retired_regions
             from agent.consensus.state.retired_regions import RetiredRegions
 
-            self._retirement = asyncio.create_task(announce_retired_regions(node, RetiredRegions(global_state)))
+            self._retirement = asyncio.create_task(RetiredRegions(global_state).announce(node))
 
     def _report(self) -> list[ConsensusReport]:
         """The groups that this agent replicates: its own, and the group of regions while it represents its region."""

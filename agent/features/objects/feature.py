@@ -127,7 +127,7 @@ def _watch(agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tie
 def _join_regions(
     agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tiers: dict[str, RedisTier], region: str, origin: str
 ) -> None:
-    from agent.cache.redis.sweep import sweep
+    from agent.cache.redis.tier import sweep
 
     l3 = tiers["l3"]
     stats = coherence.stream_stats = StreamStats()

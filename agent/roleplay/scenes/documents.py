@@ -13,7 +13,7 @@ from msgspec import Raw
 from msgspec.json import encode
 
 from agent.consensus.machine import commands as c
-from agent.consensus.state.outcomes import value_of
+from agent.consensus.state.writes import value_of
 from agent.documents.interface.changes import ChangeStreams, Notice, Topic
 from agent.documents.interface.owners import Forwarder
 from agent.documents.keys import DocumentKey

@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from agent.consensus.machine import commands as c
 from agent.consensus.state.client import Page, StateClient
-from agent.consensus.state.outcomes import value_of
+from agent.consensus.state.writes import value_of
 from agent.roleplay.scenes.model import ChangeKind, SceneState
 from agent.runtime.api.errors import NO, ApiError
 

@@ -24,7 +24,7 @@ from agent.cache.redis.interfaces import (
     Void,
     Wait,
 )
-from agent.cache.redis.stats import TierStats
+from agent.cache.redis.tier import TierStats
 from tests.harness.redis.leases import split
 
 FLOOR = TOMBSTONE | NEGATIVE

@@ -10,17 +10,16 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
+from agent.consensus.interfaces import Consistency, Done, Ready
 from agent.consensus.machine.config import Limits
 from agent.consensus.machine.envelope import TICK, seal
 from agent.consensus.machine.machine import Machine
 from agent.consensus.machine.outcome import Outcome
 from agent.consensus.messages import Queries, QueryResults
 from agent.consensus.query_server import QueryHandler, QueryServer
-from agent.consensus.remote_reads import RemoteReader
+from agent.consensus.remote_reads import RemoteReader, ReplicaLink
 from agent.consensus.replica.log import COMMAND, Entry
-from agent.consensus.replica_link import ReplicaLink
 from agent.consensus.state.api import StateApi
-from agent.consensus.state.service import Consistency, Done, Ready
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.server import ApiServer
 

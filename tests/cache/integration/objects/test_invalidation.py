@@ -107,14 +107,14 @@ def test_no_read_returns_a_private_page_or_an_invalidated_value(deployment, seed
 
 
 FILL_STAMPED_AT_ITS_END = """
-from agent.cache.objects.fill_writer import FillWriter
-check = FillWriter._valid_lease
+from agent.cache.objects.filling import Filler
+check = Filler._valid_lease
 def restamped(self, namespace, key, put_request):
-    lease = self._leases.get(store.name_of(namespace.name, key), put_request.token, self._writer.loop.time())
+    lease = self.leases.get(store.name_of(namespace.name, key), put_request.token, self._writer.loop.time())
     if lease is not None:
         lease.is_outdated, lease.stamp = False, self._writer.stamp()
     return check(self, namespace, key, put_request)
-FillWriter._valid_lease = restamped
+Filler._valid_lease = restamped
 """
 ONLY_THE_ASKED_AGENT_WRITES_A_PURGE = """
 from agent.proxy.remote_cache.service import RemoteCache
@@ -171,9 +171,9 @@ CLOCKS_ARE_TRUSTED = """
 from agent.cache.objects.coherence import SkewRepair
 SkewRepair.on_write = SkewRepair.on_purge = lambda self, namespace, *message: None
 store.ObjectStore.on_gossiped_purge = store.ObjectStore.purge
-from agent.cache.redis.tier import NewestStamps
+from agent.cache.redis.tier import RedisTier
 async def unknown(self, namespace): return 0
-NewestStamps.get = unknown
+RedisTier._read_newest = unknown
 """
 A_BURST_LOSES_INVALIDATIONS = """
 from agent.cache.objects.gossip import GossipSender

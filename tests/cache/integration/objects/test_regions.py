@@ -12,8 +12,7 @@ from agent.cache.objects.core.config import NamespaceConfig, ObjectsConfig
 from agent.cache.objects.put_request import PutRequest
 from agent.cache.objects.region_stream import READER_MS, StreamConsumer, StreamPublisher, StreamStats
 from agent.cache.objects.service import ObjectService
-from agent.cache.redis.sweep import sweep
-from agent.cache.redis.tier import RedisTier
+from agent.cache.redis.tier import RedisTier, sweep
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.redis.servers import RedisServer
 from tests.harness.redis.tiers import settings

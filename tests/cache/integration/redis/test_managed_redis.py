@@ -10,7 +10,7 @@ from agent.app.settings import ConfigError, parse
 from agent.cache.redis.config import TierConfig, TierTls
 from agent.cache.redis.connect import connect, tls_context
 from agent.cache.redis.interfaces import Leased, Purge, Stored, TierError
-from agent.cache.redis.sweep import sweep
+from agent.cache.redis.tier import sweep
 from agent.cache.redis.tracking import HELLO
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish

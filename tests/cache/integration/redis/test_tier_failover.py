@@ -10,7 +10,7 @@ from redis.exceptions import ResponseError
 
 from agent.cache.redis.cluster.slots import key_slot
 from agent.cache.redis.interfaces import Leased, Stored, TierError
-from agent.cache.redis.topology import parse_slots
+from agent.cache.redis.node_pool import parse_slots
 from tests.harness.redis.servers import RedisCluster, RedisSentinel
 from tests.harness.redis.tier_load import Load
 from tests.harness.redis.tiers import new_key, record, settings, started, version

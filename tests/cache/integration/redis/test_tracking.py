@@ -10,8 +10,7 @@ import pytest
 from agent.cache.objects.core.guards import Guards, TrackingToken
 from agent.cache.redis.config import TierConfig
 from agent.cache.redis.interfaces import Key, TierError
-from agent.cache.redis.sweep import sweep
-from agent.cache.redis.tier import RedisTier
+from agent.cache.redis.tier import RedisTier, sweep
 from agent.cache.redis.tracking import Tracker
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.redis.servers import RedisCluster, RedisSentinel, RedisServer

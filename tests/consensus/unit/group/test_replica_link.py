@@ -3,7 +3,7 @@
 import pytest
 
 from agent.consensus.messages import PROBE_TICKET, CommandResult
-from agent.consensus.replica_link import BACKGROUND_POLLS, SILENT_POLLS, Demand, ReplicaLink
+from agent.consensus.remote_reads import BACKGROUND_POLLS, SILENT_POLLS, Demand, ReplicaLink
 
 
 class World:
