@@ -4,8 +4,7 @@ from math import inf
 from typing import Final
 
 from agent.cluster.state import ClusterState
-from agent.core.host_port import Place
-from agent.runtime.log import Logger
+from agent.core.host_port import Place, join_address
 
 CLAIMED_S: Final = 60.0
 """How long a name conflict or a refused member is reported. An ongoing one recurs much sooner."""
@@ -18,10 +17,10 @@ SPLIT_GRACE_S: Final = 10
 class Diagnostics:
     """`trouble` describes the current problem, or is empty. A problem is logged when it starts."""
 
-    def __init__(self, log: Logger) -> None:
+    def __init__(self, cluster: ClusterState) -> None:
         self.trouble = ""
-        self._log = log
-        self._claimed: Place = ("", 0)
+        self._cluster = cluster
+        self._claimed = ""
         self._claimed_at = -inf
         self._split_for = 0
         self._refusal = ""
@@ -29,25 +28,26 @@ class Diagnostics:
 
     def on_claim(self, place: Place, now: float) -> None:
         """Another member has our name."""
-        self._claimed, self._claimed_at = place, now
+        self._claimed, self._claimed_at = join_address(*place), now
 
     def on_refusal(self, reason: str, now: float) -> None:
         """This agent has refused a member of an unsupported release."""
         if not self.refusal(now):
-            self._log.warning("member_refused", text=reason)
+            self._cluster.log.warning("member_refused", text=reason)
         self._refusal, self._refused_at = reason, now
 
     def refusal(self, now: float) -> str:
         """The reason for the latest refusal, while it is recent."""
         return self._refusal if now - self._refused_at < CLAIMED_S else ""
 
-    def poll(self, cluster: ClusterState, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Update `trouble`. Call it once a second."""
-        before, self.trouble = self.trouble, self._diagnose(cluster, now)
+        before, self.trouble = self.trouble, self._diagnose(now)
         if self.trouble and not before:
-            self._log.warning("cluster_membership_problem", member=cluster.name, text=self.trouble)
+            self._cluster.log.warning("cluster_membership_problem", member=self._cluster.name, text=self.trouble)
 
-    def _diagnose(self, cluster: ClusterState, now: float) -> str:
+    def _diagnose(self, now: float) -> str:
+        cluster = self._cluster
         apart = _foreign_gateway(cluster)
         self._split_for = self._split_for + 1 if apart else 0
         if cluster.keys.last_error:
@@ -55,7 +55,7 @@ class Diagnostics:
         if refusal := self.refusal(now):
             return refusal
         if now - self._claimed_at < CLAIMED_S:
-            return f"another agent is called {cluster.name} too, at {_text(self._claimed)}: the cluster sees only one of them (agent.id)"
+            return f"another agent is called {cluster.name} too, at {self._claimed}: the cluster sees only one of them (agent.id)"
         if self._split_for >= SPLIT_GRACE_S:
             text = f"the gateway {apart} also claims region {cluster.region}, but is not a member here"
             return f"{text}: each region needs an agent.region of its own"
@@ -66,7 +66,7 @@ class Diagnostics:
             return ""
         refused = cluster.joiner.refused()
         if refused is not None:
-            return f"no member accepts this agent; {_text(refused[0])}: {refused[1]}"
+            return f"no member accepts this agent; {join_address(*refused[0])}: {refused[1]}"
         failing = (f"{name}: {looked.last_error}" for name, looked in cluster.discovery.source_status.items() if looked.failures_in_a_row)
         return next((f"no other agent is found; {failure}" for failure in failing), "")
 
@@ -78,7 +78,3 @@ def _foreign_gateway(cluster: ClusterState) -> str:
         return ""
     ours = (name for name, profile in wan.peers.live.items() if profile.region == cluster.region)
     return next((name for name in ours if cluster.swim.member(name.removesuffix(f".{cluster.region}")) is None), "")
-
-
-def _text(place: Place) -> str:
-    return f"[{place[0]}]:{place[1]}" if ":" in place[0] else f"{place[0]}:{place[1]}"

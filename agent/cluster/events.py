@@ -13,9 +13,9 @@ Event = dict[str, Any]
 class Events:
     """`emit` is cheap and never raises; a watcher is called on the loop and must not block."""
 
-    def __init__(self, on_fault: Callable[[], None]) -> None:
+    def __init__(self) -> None:
         self.counts: dict[str, int] = {}
-        self._on_fault = on_fault
+        self.faults = 0
         self._watchers: list[Callable[[Event], None]] = []
 
     def emit(self, kind: str, member: str, detail: str = "") -> None:
@@ -26,7 +26,7 @@ class Events:
             try:
                 watcher(event)
             except Exception:
-                self._on_fault()
+                self.faults += 1
 
     def subscribe(self, watcher: Callable[[Event], None]) -> Callable[[], None]:
         """Add a watcher and return a function that removes it. Raises RuntimeError if there are too many."""

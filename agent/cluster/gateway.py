@@ -30,19 +30,7 @@ from agent.cluster.region_endpoints import EndpointRelay
 from agent.cluster.snapshot import row_json
 from agent.cluster.status import GatewayMember, WanPool
 from agent.cluster.validate import errors_for_setting
-from agent.cluster.wan_rpc import (
-    KEYS,
-    NAMED_MAX,
-    PURGE,
-    SHARE_ACROSS,
-    WAN_MEMBERS,
-    FarKeys,
-    FarPurge,
-    RegionPurged,
-    encode_json,
-    first_responder,
-    not_known,
-)
+from agent.cluster.wan_rpc import KEYS, NAMED_MAX, PURGE, SHARE_ACROSS, WAN_MEMBERS, FarKeys, FarPurge, RegionPurged, encode_json, not_known
 
 PARTS: Final = 8
 """Gossip keys per region. Endpoints are hashed to one by address, so a change republishes only an eighth of them."""
@@ -242,17 +230,12 @@ class Gateway:
 
     async def across(self, what: str, argument: str, wait_s: float) -> dict[str, str]:
         """Send a request to one gateway of every other region."""
+        if self.wan is None:
+            return {}
         by_region = self.by_region()
-        requests = [self._ask(names, what, argument, wait_s * SHARE_ACROSS) for names in by_region.values()]
-        return {region: text for region, text in zip(by_region, await asyncio.gather(*requests), strict=True) if text}
-
-    async def _ask(self, names: list[str], what: str, argument: str, wait_s: float) -> str:
-        wan = self.wan
-        assert wan is not None
-        name = await first_responder(wan, names, wait_s)
-        responses = await wan.rpc.request((name,) if name else (), wan.stamps.now(), what, (argument,), wait_s)
-        found = responses.get(name)
-        return found.values[0] if found is not None and found.values else ""
+        requests = [self.wan.request_any(names, what, (argument,), wait_s * SHARE_ACROSS) for names in by_region.values()]
+        responses = zip(by_region, await asyncio.gather(*requests), strict=True)
+        return {region: values[0] for region, values in responses if values and values[0]}
 
     async def handle_remote_rpc(self, what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
         """Handle an RPC from another region's gateway. Raises ValueError."""
@@ -260,7 +243,7 @@ class Gateway:
         if what == PURGE:
             purge = msgspec.json.decode(arguments[0], type=FarPurge)
             after = renamed(purge.context, lan.region, out=False)
-            result = await lan.purges.issue_and_wait(FENCE, b"", b"", soft=True, wait_s=purge.wait_s, after=after)
+            result = await lan.purges.issue_in_region(FENCE, b"", b"", soft=True, wait_s=purge.wait_s, after=after)
             missing = (*result.missing, *result.early)[:NAMED_MAX]
             return (encode_json(RegionPurged(lan.region, result.acked, result.of, missing)),)
         if what == KEYS:

@@ -9,21 +9,19 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from agent.cluster import member_queries
 from agent.cluster.config import ClusterConfig
 from agent.cluster.diagnostics import Diagnostics
 from agent.cluster.discovery import Discovery, parse_place
 from agent.cluster.discovery.joiner import Joiner
-from agent.cluster.events import Event, Events
+from agent.cluster.events import Event
 from agent.cluster.frame import ANSWER, ASK, GOSSIP
 from agent.cluster.gossip import io as gossip
-from agent.cluster.gossip.contexts import decode_context, encode_context
 from agent.cluster.gossip.core import GossipConfig, GossipCore
-from agent.cluster.gossip.cross_region import format_origin, region_of, renamed
+from agent.cluster.gossip.cross_region import format_origin, region_of
 from agent.cluster.gossip.facts import CacheUse, EndpointReports, Health, Load
 from agent.cluster.gossip.interfaces import LocalFacts, PurgeResult, ReportedLoad
 from agent.cluster.gossip.invalidation import FENCE
-from agent.cluster.gossip.messages import PACKET_BYTES, Invalidation, Stream
+from agent.cluster.gossip.messages import PACKET_BYTES, Invalidation
 from agent.cluster.gossiper import Gossiper
 from agent.cluster.identity import (
     WILDCARDS,
@@ -60,7 +58,7 @@ from agent.cluster.swim.wire import encoded_size
 from agent.cluster.transport.driver import Driver
 from agent.cluster.transport.sockets import SocketTransport
 from agent.cluster.validate import errors_for_setting
-from agent.cluster.wan_rpc import WanRpc, encode_json, not_known, waited
+from agent.cluster.wan_rpc import WanRpc, encode_json, not_known
 from agent.core.host_port import Place
 from agent.core.security import key_bytes
 from agent.runtime.garbage_collection import trim_heap
@@ -96,7 +94,7 @@ class ClusterNode(ClusterState):
     """
 
     def __init__(self, config: ClusterConfig, name: str, region: str, zone: str, log: Logger, keys: Keys | None = None) -> None:
-        super().__init__(config, name, region, zone, log, Peers(self._on_peers, _soon), Events(self._count_fault))
+        super().__init__(config, name, region, zone, log, Peers(self._on_peers, _soon))
         self.on_endpoints: Callable[[Endpoints], None] = lambda endpoints: None
         """Called with live members' endpoints by service when they change, and immediately when a member fails or leaves."""
         self.on_invalidation: Callable[[Invalidation], None] = lambda invalidation: None
@@ -118,7 +116,7 @@ class ClusterNode(ClusterState):
         """Handles the RPCs that are not about this member. A gateway sets it."""
         self.regions = WanRpc(self)
         self._configured_keys = keys
-        self.diagnostics = Diagnostics(log)
+        self.diagnostics = Diagnostics(self)
         self.trimmer = MemoryTrimmer(trim_heap)
         self.since: dict[str, float] = {}
         """Monotonic time of each member's last state change."""
@@ -164,9 +162,9 @@ class ClusterNode(ClusterState):
         self.driver = Driver(self.swim, self.throttle, self.envelope, self._on_member_effect, log)
         self.rpc = MemberRpc(self.name, self._send_rpc, self._act)
         self.key_rotation = KeyRotation(self, self.regions)
-        self.publisher = Publisher(self.gossiper.order, self._refuse)
-        self.purges = Purges(self.gossiper.order, self._issued, self._context)
-        self.joiner = Joiner(self.driver.join, lambda: member_queries.live_places(self), time.monotonic, rng.random)
+        self.publisher = Publisher(self.gossiper.order, lambda text: log.warning("cluster_gossip_refused", text=text))
+        self.purges = Purges(self, self.regions)
+        self.joiner = Joiner(self.driver.join, self.live_places, time.monotonic, rng.random)
         self.discovery = Discovery(sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, rng.random)
         self.since[self.name] = now
         await self.driver.start()
@@ -240,7 +238,7 @@ class ClusterNode(ClusterState):
 
     def has_joined(self) -> bool:
         """Whether this agent has learned which members and regions were there when it started, or that it is alone."""
-        if not self._has_joined and self.running and member_queries.knows_members(self):
+        if not self._has_joined and self.running and self.knows_members():
             self._has_joined = True
             self.regions.poll()
         return self._has_joined or self._leaving
@@ -249,10 +247,6 @@ class ClusterNode(ClusterState):
         """Whether a member has crashed or is cut off, and has been neither removed nor forgotten."""
         member = self.swim.member(name) if self.running else None
         return member is not None and member.state == DEAD
-
-    def holders(self, keys: tuple[bytes, ...]) -> tuple[list[str], int]:
-        """Return the members whose hot key filter matches any of these cache keys, and how many publish a filter."""
-        return member_queries.holders(self, keys)
 
     def refusal(self) -> str:
         """Why a member, or on a gateway another region's gateway, was recently refused. Otherwise empty."""
@@ -348,31 +342,13 @@ class ClusterNode(ClusterState):
         """Like `invalidate`, but wait for acknowledgements. Also raises ValueError for a malformed `after`."""
         if not self.running:
             return PurgeResult(1, 1)
-        return await waited(self, self.regions, kind, host, value, soft, wait_s, self._positions(after))
-
-    def _context(self, positions: tuple[Stream, ...]) -> str:
-        """Encode a context for callers, with region-qualified origins if there are other regions."""
-        return encode_context(renamed(positions, self.regions.own, out=True))
-
-    def _positions(self, context: str) -> tuple[Stream, ...]:
-        return renamed(decode_context(context), self.regions.own or self.region, out=False) if context else ()
+        return await self.purges.issue_and_wait(kind, host, value, soft, wait_s, after)
 
     def region_round_trips(self) -> dict[str, float]:
         """Return the seconds of round trip between the nearest gateways, for each reachable region."""
         return self.regions.round_trips()
 
     # -- RPCs
-
-    async def ping(self, name: str) -> float:
-        """Return the round-trip time to a member in seconds. Raises LookupError if it is unknown, or TimeoutError."""
-        return await member_queries.ping(self, name)
-
-    def remove(self, name: str) -> None:
-        member_queries.remove(self, name)
-
-    async def query_load(self, name: str, wait_s: float) -> Load:
-        """Query a member's current load. Raises TimeoutError, or ValueError for a malformed response."""
-        return await member_queries.load_of(self, name, wait_s)
 
     async def change_keys(self, operation: str, key: str = "", *, force: bool = False) -> KeysChanged:
         """Run list, install, use or remove on every member. Raises ValueError, whose message never contains the key."""
@@ -500,7 +476,8 @@ class ClusterNode(ClusterState):
                 try:
                     work()
                 except Exception:
-                    self._fault(work.__name__)
+                    self.stats.faults += 1
+                    self.log.error("cluster_fault", where=work.__name__, text=traceback.format_exc(limit=-4))
 
     def _poll(self) -> None:
         now = time.monotonic()
@@ -514,7 +491,7 @@ class ClusterNode(ClusterState):
             self.gateway.poll(now)
         self.regions.poll()
         self.has_joined()  # before later changes can put it in doubt
-        self.diagnostics.poll(self, now)
+        self.diagnostics.poll(now)
         self.trimmer.poll(self.swim.live_count, self.swim.queued[0])
 
     def _update_data_path(self) -> None:
@@ -539,21 +516,6 @@ class ClusterNode(ClusterState):
         self.notify_endpoints()
         if self.gateway is not None:
             self.gateway.export()
-
-    def _issued(self, sequence: int, kind: str, host: bytes, value: bytes, soft: bool) -> None:
-        if self.gateway is not None:
-            generation = self.gossiper.core.invalidations.own.generation
-            self.gateway.on_lan_invalidation(Invalidation(self.name, generation, sequence, kind, soft, host, value))
-
-    def _refuse(self, text: str) -> None:
-        self.log.warning("cluster_gossip_refused", text=text)
-
-    def _count_fault(self) -> None:
-        self.stats.faults += 1
-
-    def _fault(self, where: str) -> None:
-        self.stats.faults += 1
-        self.log.error("cluster_fault", where=where, text=traceback.format_exc(limit=-4))
 
 
 def _soon(callback: Callable[[], None]) -> None:

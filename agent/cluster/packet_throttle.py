@@ -51,10 +51,6 @@ class PacketThrottle:
     def send_errors(self) -> int:
         return self._transport.send_errors
 
-    @send_errors.setter
-    def send_errors(self, value: int) -> None:
-        self._transport.send_errors = value
-
     async def listen(self) -> None:
         """Bind the socket. Traffic is dropped until `start`."""
         await self._transport.start(self)

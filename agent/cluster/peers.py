@@ -5,6 +5,7 @@ Other values stay encoded in the gossip core until `facts_of` requests them: a r
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from operator import itemgetter
 from sys import intern
 
 from msgspec.structs import replace
@@ -43,10 +44,12 @@ class Peers:
         """Sorted (key, fact) pairs per member. A dictionary per member would be larger than its contents."""
         self._loads: dict[str, tuple[Load, float]] = {}
         """Each member's load and when it was received."""
-        self._live: dict[str, Profile] = {}
+        self.live: dict[str, Profile] = {}
+        """The other Pilotfish agents that are alive or suspect."""
         self._announcing: set[str] = set()
         """Members that announce endpoints or relay other regions'."""
-        self._endpoints: Endpoints = {}
+        self.endpoints: Endpoints = {}
+        """The endpoints as last reported."""
         self._deferred = False
         self._changed: set[str] = set()
         """Services whose endpoint lists must be rebuilt."""
@@ -55,31 +58,26 @@ class Peers:
         self.unreadable = 0
         """Values that did not fit their type or bounds."""
 
-    @property
-    def live(self) -> dict[str, Profile]:
-        """The other Pilotfish agents that are alive or suspect."""
-        return self._live
-
     def facts(self, member: str) -> dict[str, Fact]:
         """Return a member's decoded facts by key: endpoints, endpoint reports and consensus advertisements, among others."""
         return dict(self._facts.get(member, ()))
 
     def place_of(self, member: str) -> tuple[str, str]:
         """Region and zone of a live member."""
-        profile = self._live[member]
+        profile = self.live[member]
         return profile.region, profile.zone
 
     def up(self, member: str, profile: Profile) -> None:
         """Mark a member as live."""
-        new = member not in self._live
-        self._live[member] = profile
+        new = member not in self.live
+        self.live[member] = profile
         self.version += 1
         if new and member in self._announcing:
             self._touch(self._endpoints_of(member), at_once=False)
 
     def on_peer_lost(self, member: str) -> None:
         """Stop using a departed or failed member immediately."""
-        if self._live.pop(member, None) is None:
+        if self.live.pop(member, None) is None:
             return
         self.version += 1
         if member in self._announcing:
@@ -121,7 +119,7 @@ class Peers:
             new = _announced(interned)
             others.append((intern(key), interned))
         if others:
-            self._facts[member] = tuple(sorted(others, key=_by_key))
+            self._facts[member] = tuple(sorted(others, key=itemgetter(0)))
         else:
             self._facts.pop(member, None)
         if old or new:
@@ -129,7 +127,7 @@ class Peers:
                 self._announcing.add(member)
             else:
                 self._announcing.discard(member)
-            if member in self._live:
+            if member in self.live:
                 self._touch(old + new, at_once=bool(old))
 
     def forgot(self, member: str) -> None:
@@ -138,17 +136,17 @@ class Peers:
         self._facts.pop(member, None)
         self._loads.pop(member, None)
         self._announcing.discard(member)
-        if announced and member in self._live:
+        if announced and member in self.live:
             self._touch(announced, at_once=True)
 
     def loads(self, now: float) -> dict[str, ReportedLoad]:
         """Return each live peer's last reported load."""
-        return {member: ReportedLoad(load, now - at) for member, (load, at) in self._loads.items() if member in self._live}
+        return {member: ReportedLoad(load, now - at) for member, (load, at) in self._loads.items() if member in self.live}
 
     def judgements(self) -> dict[str, dict[str, EndpointReports]]:
         """Return live peers' breaker and ejection reports, by member and service."""
         found = {}
-        for member in self._live:
+        for member in self.live:
             reports = {key.partition(":")[2]: fact for key, fact in self._facts.get(member, ()) if isinstance(fact, EndpointReports)}
             if reports:
                 found[member] = reports
@@ -158,15 +156,10 @@ class Peers:
         """Return each live gateway's report on other regions."""
         return {
             member: fact
-            for member in self._live
+            for member in self.live
             for key, fact in self._facts.get(member, ())
             if key == "regions" and isinstance(fact, RemoteRegions)
         }
-
-    @property
-    def endpoints(self) -> Endpoints:
-        """The endpoints as last reported."""
-        return self._endpoints
 
     def _endpoints_of(self, member: str) -> list[EndpointFact]:
         return [each for _, fact in self._facts.get(member, ()) for each in _announced(fact)]
@@ -184,15 +177,15 @@ class Peers:
         self._deferred = False
         services, self._changed = self._changed, set()
         found: dict[str, list[AnnouncedEndpoint]] = {service: [] for service in services}
-        for member in sorted(self._announcing & self._live.keys()) if services else ():
+        for member in sorted(self._announcing & self.live.keys()) if services else ():
             for key, stored in self._facts[member]:
                 for fact in _announced(stored):
                     if fact.service in services:
                         found[fact.service].append(AnnouncedEndpoint(member, fact, key.startswith("far:")))
-        endpoints = {service: each for service, each in self._endpoints.items() if service not in services}
+        endpoints = {service: each for service, each in self.endpoints.items() if service not in services}
         endpoints.update((service, tuple(each)) for service, each in found.items() if each)
-        if endpoints != self._endpoints:
-            self._endpoints = endpoints
+        if endpoints != self.endpoints:
+            self.endpoints = endpoints
             self._notify_endpoints(dict(endpoints))
 
 
@@ -209,10 +202,6 @@ def _intern_fact(fact: Fact) -> Fact:
     if isinstance(fact, RemoteEndpoints):
         return RemoteEndpoints(tuple(_intern_endpoint(each) for each in fact.endpoints))
     return fact
-
-
-def _by_key(pair: tuple[str, Fact]) -> str:
-    return pair[0]
 
 
 def _intern_endpoint(endpoint: EndpointFact) -> EndpointFact:

@@ -53,10 +53,7 @@ class Publisher:
             urgent[f"judge:{service}"] = encode(reports)
         for endpoint in facts.endpoints:
             urgent[f"endpoint:{endpoint.service}:{endpoint.port}"] = encode(endpoint)
-        items: list[tuple[str, bytes | None]] = [(key, value) for key, value in urgent.items() if self._published.get(key) != value]
-        withdrawn = [key for key in self._published if key not in urgent and key.startswith(("judge:", "endpoint:"))]
-        items.extend((key, None) for key in withdrawn)
-        self._publish_items(items, urgent=True)
+        self._advertise(urgent, withdraw=("judge:", "endpoint:"))
         self._publish_items(self._rate_limited_items(facts, now, members), urgent=False)
 
     def _rate_limited_items(self, facts: LocalFacts, now: float, members: int) -> list[tuple[str, bytes | None]]:
@@ -75,35 +72,27 @@ class Publisher:
 
     def advertise_member(self, group: str, value: bytes) -> None:
         """Publish our encoded `MemberInfo` for a consensus group."""
-        if self._published.get(f"seat:{group}") != value:
-            self._publish_items([(f"seat:{group}", value)], urgent=True)
+        self._advertise({f"seat:{group}": value})
 
     def advertise_endpoint(self, group: str, value: bytes) -> None:
         """Publish our encoded `RegionEndpoint` for the global group."""
-        if self._published.get(f"door:{group}") != value:
-            self._publish_items([(f"door:{group}", value)], urgent=True)
+        self._advertise({f"door:{group}": value})
 
     def advertise_endpoints(self, values: dict[str, bytes]) -> None:
         """Publish encoded `RegionEndpoints` by key, withdrawing the keys no longer present."""
-        items: list[tuple[str, bytes | None]] = [(key, value) for key, value in values.items() if self._published.get(key) != value]
-        items.extend((key, None) for key in self._published if key.startswith("doors:") and key not in values)
-        self._publish_items(items, urgent=True)
+        self._advertise(values, withdraw=("doors:",))
 
     def publish_cache_sharing(self, value: bytes) -> None:
         """Publish our encoded `CacheSharing`."""
-        if self._published.get("shares") != value:
-            self._publish_items([("shares", value)], urgent=True)
+        self._advertise({"shares": value})
 
     def advertise_coordinator(self, value: bytes) -> None:
         """Publish the local coordinator's encoded `CoordinatorEndpoint`."""
-        if self._published.get("chair") != value:
-            self._publish_items([("chair", value)], urgent=True)
+        self._advertise({"chair": value})
 
     def publish_remote_endpoints(self, parts: dict[str, bytes]) -> None:
         """Publish encoded `RemoteEndpoints` by key, withdrawing the keys no longer present."""
-        items: list[tuple[str, bytes | None]] = [(key, value) for key, value in parts.items() if self._published.get(key) != value]
-        items.extend((key, None) for key in self._published if key.startswith("far:") and key not in parts)
-        self._publish_items(items, urgent=True)
+        self._advertise(parts, withdraw=("far:",))
 
     def publish_regions(self, regions: RemoteRegions) -> None:
         """Publish the other regions if the set or a round-trip time changed."""
@@ -144,6 +133,12 @@ class Publisher:
         self._hot_objects_at = now
         self._hot_objects = rates
         self._publish_items([("asked", encode(HotObjects(rates)) if rates else None)], urgent=False)
+
+    def _advertise(self, values: dict[str, bytes], withdraw: tuple[str, ...] = ()) -> None:
+        """Urgently publish the values that changed, and withdraw the other keys that have one of these prefixes."""
+        items: list[tuple[str, bytes | None]] = [(key, value) for key, value in values.items() if self._published.get(key) != value]
+        items.extend((key, None) for key in self._published if key.startswith(withdraw) and key not in values)
+        self._publish_items(items, urgent=True)
 
     def _publish_items(self, items: list[tuple[str, bytes | None]], *, urgent: bool) -> None:
         if not items:

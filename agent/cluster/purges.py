@@ -4,29 +4,25 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from agent.cluster.gossip.interfaces import PurgeResult
-from agent.cluster.gossip.io import Effect, Invalidate, Issued, PurgeAnswer
-from agent.cluster.gossip.messages import Stream
+from msgspec.structs import replace
+
+from agent.cluster.gossip.contexts import decode_context, encode_context
+from agent.cluster.gossip.cross_region import renamed
+from agent.cluster.gossip.interfaces import PurgeResult, RegionResult
+from agent.cluster.gossip.io import Invalidate, Issued, PurgeAnswer
+from agent.cluster.gossip.messages import Invalidation, Stream
+from agent.cluster.state import ClusterState
+from agent.cluster.wan_rpc import NAMED_MAX, RegionPurged, WanRpc, remote_name
 
 WAIT_S_MAX: Final = 60.0
 
 
 class Purges:
-    """`order` passes an invalidation to the core and returns its effects.
+    """Issues this agent's invalidations. Feed each `PurgeAnswer` of the gossip core to `on_answer`."""
 
-    Feed each `PurgeAnswer` to `on_answer`. `issued` receives (sequence, kind, host, value, soft) for each local invalidation. `context`
-    encodes stream positions for callers.
-    """
-
-    def __init__(
-        self,
-        order: Callable[[Invalidate], tuple[Effect, ...]],
-        issued: Callable[[int, str, bytes, bytes, bool], None],
-        context: Callable[[tuple[Stream, ...]], str],
-    ) -> None:
-        self._order = order
-        self._issued = issued
-        self._context = context
+    def __init__(self, cluster: ClusterState, regions: WanRpc) -> None:
+        self._cluster = cluster
+        self._regions = regions
         self._number = 0
         self._waiting: dict[int, asyncio.Future[PurgeAnswer]] = {}
 
@@ -35,7 +31,35 @@ class Purges:
         self._number += 1
         return self._context(self._submit(Invalidate(self._number, kind, host, value, soft)).context)
 
-    async def issue_and_wait(
+    async def issue_and_wait(self, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, context: str) -> PurgeResult:
+        """Like `issue`, but wait for the members of all regions. `context` is the caller's, from an earlier purge, or empty."""
+        cluster, regions = self._cluster, self._regions
+        after = renamed(decode_context(context), regions.own or cluster.region, out=False) if context else ()
+        tasks: list[asyncio.Task[list[RegionPurged]]] = []
+
+        def on_number(sequence: int) -> None:
+            if regions.names and wait_s > 0.0:
+                own = Stream(cluster.name, cluster.gossiper.core.invalidations.own.generation, sequence)
+                tasks.append(asyncio.ensure_future(regions.purged(renamed((own, *after), regions.own, out=True), wait_s)))
+
+        local = await self.issue_in_region(kind, host, value, soft=soft, wait_s=wait_s, after=after, on_number=on_number)
+        if not tasks:
+            return local
+        remote = {result.region: result for result in await tasks[0]}
+        missing = (*local.missing, *(remote_name(result.region, name) for result in remote.values() for name in result.missing))
+        return replace(
+            local,
+            acked=local.acked + sum(result.acked for result in remote.values()),
+            of=local.of + sum(result.of for result in remote.values()),
+            missing=missing[:NAMED_MAX],
+            regions={
+                regions.own: RegionResult(local.acked, local.of),
+                **{name: RegionResult(result.acked, result.of) for name, result in sorted(remote.items())},
+            },
+            unreachable=tuple(name for name in regions.names if name not in remote),
+        )
+
+    async def issue_in_region(
         self,
         kind: str,
         host: bytes,
@@ -67,6 +91,14 @@ class Purges:
             waiting.set_result(answer)
 
     def _submit(self, order: Invalidate) -> Issued:
-        issued = next(effect for effect in self._order(order) if isinstance(effect, Issued))
-        self._issued(issued.sequence, order.kind, order.host, order.value, order.soft)
+        cluster = self._cluster
+        issued = next(effect for effect in cluster.gossiper.order(order) if isinstance(effect, Issued))
+        if cluster.gateway is not None:
+            generation = cluster.gossiper.core.invalidations.own.generation
+            item = Invalidation(cluster.name, generation, issued.sequence, order.kind, order.soft, order.host, order.value)
+            cluster.gateway.on_lan_invalidation(item)
         return issued
+
+    def _context(self, positions: tuple[Stream, ...]) -> str:
+        """Encode a context for callers, with region-qualified origins if there are other regions."""
+        return encode_context(renamed(positions, self._regions.own, out=True))

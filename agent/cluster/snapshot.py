@@ -7,6 +7,7 @@ from agent.cluster.identity import Profile, decode_profile
 from agent.cluster.status import Announcement, GatewayMember, HealthStatus, LoadStatus, MemberDetails
 from agent.cluster.swim.members import place_of
 from agent.cluster.swim.messages import STATE_NAMES, NodeState
+from agent.core.host_port import join_address
 from agent.core.statuses import BreakerState
 
 BREAKERS: tuple[BreakerState, ...] = ("closed", "open", "half-open")
@@ -34,11 +35,9 @@ class Row(Struct, frozen=True):
 
 
 def row(node: NodeState, since_s: float, rtt_s: float) -> Row:
-    host, port = place_of(node.address, node.port)
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     return Row(
         node.name,
-        address,
+        join_address(*place_of(node.address, node.port)),
         STATE_NAMES[node.state],
         node.incarnation,
         round(since_s, 1),
@@ -114,6 +113,5 @@ def _load(load: Load) -> LoadStatus:
 
 
 def _announced(fact: EndpointFact) -> Announcement:
-    host = f"[{fact.address}]" if ":" in fact.address else fact.address
-    address = f"{host}:{fact.port}"
+    address = join_address(fact.address, fact.port)
     return {"service": fact.service, "address": address, "weight": fact.weight, "healthy": fact.healthy, "tags": fact.tags}

@@ -69,7 +69,7 @@ class ClusterStats:
             "clocks_refused": cluster.stamps.clock.rejected,
             "origins": len(self._cluster.gossiper.core.invalidations.streams),
             "nodes": len(cluster.gossiper.core.nodes.by_name),
-            "faults": links.faults + cluster.gossiper.faults + self.faults,
+            "faults": links.faults + cluster.gossiper.faults + cluster.events.faults + self.faults,
         }
 
     def invalidations(self) -> dict[str, float]:

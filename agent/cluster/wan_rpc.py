@@ -4,17 +4,13 @@ An agent sends the request to a local gateway, which forwards it to a gateway of
 Each hop is an RPC with a JSON payload. A region that does not respond in time is reported as unreachable.
 """
 
-import asyncio
-from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import replace
 
-from agent.cluster.gossip.cross_region import inside, renamed
-from agent.cluster.gossip.facts import Load, RemoteRegions
-from agent.cluster.gossip.interfaces import PurgeResult, RegionResult
+from agent.cluster.gossip.cross_region import inside
+from agent.cluster.gossip.facts import RemoteRegions
 from agent.cluster.gossip.messages import Stream
 from agent.cluster.state import ClusterState
 from agent.cluster.status import GatewayMember, Wan
@@ -22,8 +18,6 @@ from agent.cluster.status import GatewayMember, Wan
 ACROSS: Final = "across"
 """The RPC that asks a local gateway to forward a request to all other regions."""
 PURGE, KEYS, WAN_MEMBERS = "far-purge", "far-keys", "wan-members"
-PING_TIMEOUT_S: Final = 1.0
-"""How quickly a gateway must answer a ping to be chosen. Candidates are pinged concurrently."""
 SHARE_ACROSS: Final = 0.9
 REMOTE_TIMEOUT_SHARE: Final = 0.8
 """Fractions of the caller's timeout given to later hops, so that they respond before it expires."""
@@ -71,11 +65,6 @@ def encode_json(what: Struct) -> str:
     return msgspec.json.encode(what).decode()
 
 
-def decode_json[T: (RegionPurged, RegionKeys, Load)](text: str, kind: type[T]) -> T:
-    """Raises ValueError."""
-    return msgspec.json.decode(text, type=kind)
-
-
 class WanRpc:
     """Reaches other regions through this region's gateways."""
 
@@ -88,10 +77,9 @@ class WanRpc:
     def poll(self) -> None:
         """Refresh from the gateways' reports. Call it once a second."""
         reports = self.gateway_reports()
-        for fact in reports.values():
-            self.own = fact.own
         nearest: dict[str, float] = {}
         for fact in reports.values():
+            self.own = fact.own
             for name, seconds in fact.seconds.items():
                 before = nearest.get(name, 0.0)
                 nearest[name] = min(seconds, before) if seconds and before else seconds or before
@@ -126,31 +114,27 @@ class WanRpc:
             return await cluster.gateway.across(what, argument, wait_s)
         facts = self.gateway_reports()
         max_regions = max((len(fact.seconds) for fact in facts.values()), default=0)
-        gateway = await first_responder(cluster, (name for name, fact in facts.items() if len(fact.seconds) == max_regions), wait_s)
-        if not gateway:
-            return {}
-        responses = await cluster.rpc.request((gateway,), cluster.stamps.now(), ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
-        found = responses.get(gateway)
-        return dict(zip(found.values[::2], found.values[1::2], strict=False)) if found is not None else {}
+        gateways = (name for name, fact in facts.items() if len(fact.seconds) == max_regions)
+        values = await cluster.request_any(gateways, ACROSS, (what, argument, f"{wait_s:.3f}"), wait_s)
+        return dict(zip(values[::2], values[1::2], strict=False))
 
     async def purged(self, context: tuple[Stream, ...], wait_s: float) -> list[RegionPurged]:
         """Return the other regions' acknowledgements of a context."""
         responses = await self.request(PURGE, encode_json(FarPurge(context, wait_s * REMOTE_TIMEOUT_SHARE)), wait_s)
-        return [decode_json(text, RegionPurged) for text in responses.values() if text]
+        return [msgspec.json.decode(text, type=RegionPurged) for text in responses.values() if text]
 
     async def keys(self, operation: str, key: str, wait_s: float) -> list[RegionKeys]:
         """Run a key operation in all other regions."""
         responses = await self.request(KEYS, encode_json(FarKeys(operation, key)), wait_s)
-        return [decode_json(text, RegionKeys) for text in responses.values() if text]
+        return [msgspec.json.decode(text, type=RegionKeys) for text in responses.values() if text]
 
-    async def members(self, wait_s: float) -> list[GatewayMember] | None:
+    async def members(self) -> list[GatewayMember] | None:
         """Return all regions' gateways as a local gateway sees them, or None if none responds."""
         cluster = self._cluster
         if cluster.gateway is not None:
             return cluster.gateway.members()
-        gateway = await first_responder(cluster, self.gateway_reports(), wait_s)
-        responses = await cluster.rpc.request((gateway,) if gateway else (), cluster.stamps.now(), WAN_MEMBERS, (), wait_s)
-        return msgspec.json.decode(responses[gateway].values[0]) if gateway in responses and responses[gateway].values else None
+        values = await cluster.request_any(self.gateway_reports(), WAN_MEMBERS, (), MEMBERS_WAIT_S)
+        return msgspec.json.decode(values[0]) if values else None
 
     async def status_json(self) -> Wan:
         """Return the WAN status for the admin API."""
@@ -159,48 +143,13 @@ class WanRpc:
             "region": self._cluster.region,
             "gateway": self._cluster.gateway is not None,
             "regions": {name: round(reached[name] * 1000, 3) if name in reached else None for name in self.names},
-            "members": await self.members(MEMBERS_WAIT_S),
+            "members": await self.members(),
         }
-
-
-async def first_responder(cluster: ClusterState, names: Iterable[str], wait_s: float) -> str:
-    """Ping the members and return the first to respond, or an empty string."""
-    responses = await cluster.rpc.request(names, cluster.stamps.now(), "echo", (), min(PING_TIMEOUT_S, wait_s / 2), enough=1)
-    return next(iter(responses), "")
 
 
 async def not_known(what: str, arguments: tuple[str, ...]) -> tuple[str, ...]:
     """The RPC handler of an agent that is not a gateway. Always raises ValueError."""
     raise ValueError(f"{what!r} is not known here")
-
-
-async def waited(
-    cluster: ClusterState, regions: WanRpc, kind: str, host: bytes, value: bytes, soft: bool, wait_s: float, after: tuple[Stream, ...]
-) -> PurgeResult:
-    """Issue an invalidation and wait for the members of all regions."""
-    tasks: list[asyncio.Task[list[RegionPurged]]] = []
-
-    def on_number(sequence: int) -> None:
-        if regions.names and wait_s > 0.0:
-            own = Stream(cluster.name, cluster.gossiper.core.invalidations.own.generation, sequence)
-            tasks.append(asyncio.ensure_future(regions.purged(renamed((own, *after), regions.own, out=True), wait_s)))
-
-    local = await cluster.purges.issue_and_wait(kind, host, value, soft=soft, wait_s=wait_s, after=after, on_number=on_number)
-    if not tasks:
-        return local
-    remote = {result.region: result for result in await tasks[0]}
-    missing = (*local.missing, *(remote_name(result.region, name) for result in remote.values() for name in result.missing))
-    return replace(
-        local,
-        acked=local.acked + sum(result.acked for result in remote.values()),
-        of=local.of + sum(result.of for result in remote.values()),
-        missing=missing[:NAMED_MAX],
-        regions={
-            regions.own: RegionResult(local.acked, local.of),
-            **{name: RegionResult(result.acked, result.of) for name, result in sorted(remote.items())},
-        },
-        unreachable=tuple(name for name in regions.names if name not in remote),
-    )
 
 
 def remote_name(region: str, name: str) -> str:

@@ -20,7 +20,7 @@ from agent.admin.responses import Loop
 from agent.app.settings import ConfigError, load
 from agent.cli.admin_client import Admin, AdminError
 from agent.cli.agent_status import AgentStatus
-from agent.cluster.cpu_throttling import Throttle
+from agent.cluster.local_health import Throttle
 from agent.cluster.status import Member
 from agent.core.host_port import host_and_port, port_of
 from agent.core.statuses import EndpointStatus, UpstreamStatus

@@ -229,11 +229,11 @@ class GossipCore:
         elif isinstance(message, Acknowledge):
             self.invalidations.on_ack(message)
         elif isinstance(message, RepairRequest):
-            self.invalidations.on_repair_request(message)
+            self.invalidations.repairs.on_repair_request(message)
         elif isinstance(message, RepairUnavailable):
-            self.invalidations.on_lost(message, now)
+            self.invalidations.repairs.on_lost(message, now)
         elif isinstance(message, Streams):
-            self.invalidations.on_streams(message, now)
+            self.invalidations.repairs.on_streams(message, now)
         else:
             self._exchange(message, now)
 

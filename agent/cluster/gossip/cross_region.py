@@ -88,7 +88,8 @@ class Bridge:
             target = wan if to_wan else lan
             theirs = target.streams.get((other, stream.generation))
             known = theirs.highest if theirs is not None else target.departed.pruned.get((other, stream.generation), 0)
-            if stream.highest > known and now - stream.advanced_at < RECENT_S and not self._is_obsolete(target, stream, other):
+            is_ahead = stream.highest > known and now - stream.advanced_at < RECENT_S
+            if is_ahead and not target.is_obsolete(other, stream.generation):
                 key = (to_wan, other, stream.generation)
                 if key in self._ahead:
                     found.extend(self._backfill(to_wan, stream, known, other, lan if to_wan else wan))
@@ -106,10 +107,6 @@ class Bridge:
             name = inside(origin, self.region)
             if BORDER in origin and name != self.name:
                 yield False, stream, name
-
-    def _is_obsolete(self, target: Invalidator, stream: StreamState, other: str) -> bool:
-        """Whether the generation is older than those that the other side tracks."""
-        return target.stream_key(other, stream.generation) is None
 
     def _backfill(self, to_wan: bool, stream: StreamState, known: int, other: str, source: Invalidator) -> Iterator[BridgedInput]:
         numbers = range(known + 1, stream.highest + 1)

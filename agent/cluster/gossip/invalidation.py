@@ -23,10 +23,7 @@ from agent.cluster.gossip.messages import (
     Invalidation,
     Invalidations,
     Message,
-    RepairRequest,
-    RepairUnavailable,
     Stream,
-    Streams,
     encode,
 )
 from agent.cluster.gossip.repair import Repairs
@@ -307,7 +304,7 @@ class Invalidator:
         stream = self.streams.get((origin, generation))
         if stream is not None:
             return stream
-        if self.stream_key(origin, generation) is None or len(self.streams) >= self.config.streams_max:
+        if self.is_obsolete(origin, generation) or len(self.streams) >= self.config.streams_max:
             return None
         generations = self._generations(origin)
         if len(generations) >= LIVES:
@@ -325,11 +322,11 @@ class Invalidator:
         if self.newest.get(stream.origin) == stream.generation:
             del self.newest[stream.origin]
 
-    def stream_key(self, origin: str, generation: int) -> tuple[str, int] | None:
-        """Return the stream's key in `streams`, or None if its generation is obsolete."""
+    def is_obsolete(self, origin: str, generation: int) -> bool:
+        """Whether the generation is older than those that are tracked."""
         # The previous generation's last messages may still be in flight. Older generations are obsolete.
         generations = self._generations(origin)
-        return None if len(generations) >= LIVES and generation < generations[0] else (origin, generation)
+        return len(generations) >= LIVES and generation < generations[0]
 
     def _generations(self, origin: str) -> list[int]:
         return sorted(held.generation for held in self.streams.values() if held.origin == origin) if origin in self.newest else []
@@ -482,14 +479,3 @@ class Invalidator:
     def send(self, names: list[str], message: Message) -> None:
         if names:
             self.effects.append(SendPacket(tuple(names), encode(message)))
-
-    # -- repair and digests
-
-    def on_repair_request(self, ask: RepairRequest) -> None:
-        self.repairs.on_repair_request(ask)
-
-    def on_lost(self, lost: RepairUnavailable, now: float) -> None:
-        self.repairs.on_lost(lost, now)
-
-    def on_streams(self, digest: Streams, now: float) -> None:
-        self.repairs.on_streams(digest, now)

@@ -49,6 +49,9 @@ class Transport(Protocol):
     def place(self) -> Place:
         """Where this transport listens; known once it has started."""
 
+    @property
+    def send_errors(self) -> int: ...
+
     async def start(self, receiver: Receiver) -> None:
         """Listen. Raises OSError if the address is in use or not local."""
 
@@ -60,5 +63,3 @@ class Transport(Protocol):
 
     async def close(self) -> None:
         """Stop listening. Open streams are left to their users."""
-
-    send_errors: int

@@ -12,9 +12,9 @@ import ssl
 import time
 import traceback
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from math import inf
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -121,7 +121,7 @@ class Streams:
         self._incoming += 1
         self._hosts[host] = self._hosts.get(host, 0) + 1
         self._links.streams_in += 1
-        self._spawn(self._serve(connection))
+        self._tasks.start(self._serve(connection))
 
     async def _serve(self, connection: Connection) -> None:
         received: list[int] = [0]
@@ -197,7 +197,7 @@ class Streams:
             return
         self._outgoing += 1
         self._links.streams_out += 1
-        self._spawn(self._ask(effect))
+        self._tasks.start(self._ask(effect))
 
     async def _ask(self, effect: OpenStream) -> None:
         result: Input | None = None
@@ -232,11 +232,6 @@ class Streams:
             if message is not None:
                 return message
         raise ConnectionError(CLOSED)
-
-    # -- shutdown
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.start(work)
 
     async def close(self) -> None:
         """Cancel all open streams."""

@@ -13,7 +13,6 @@ from agent.cache.objects.hot import HotObjects
 from agent.cache.objects.placement import Placement
 from agent.cache.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
 from agent.cache.objects.service import ObjectService
-from agent.cluster.member_queries import hot_object_rates
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.consensus.spec import STATE
@@ -60,7 +59,7 @@ def _listen(agent: AgentContext, node: ClusterNode, hot: HotObjects) -> None:
     def poll() -> None:
         if hot.stopped:
             return
-        hot.set_peer_reports(hot_object_rates(node))
+        hot.set_peer_reports(node.hot_object_rates())
         interval_s = max(POLL_S, len(node.peers.live) // MEMBERS_SCANNED_PER_S)
         agent.loop.call_later(until_tick(agent.loop.time(), interval_s), poll)
 

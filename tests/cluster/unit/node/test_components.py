@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from agent.cluster.config import ClusterConfig
-from agent.cluster.cpu_throttling import Throttle
 from agent.cluster.events import Events
 from agent.cluster.frame import GOSSIP, FrameCodec
 from agent.cluster.gossip.facts import EndpointFact, EndpointReports, HotKeys, Load, encode
@@ -18,7 +17,7 @@ from agent.cluster.gossip.interfaces import LocalFacts, ReportedLoad
 from agent.cluster.gossip.io import Publish
 from agent.cluster.identity import advertised, decode_profile, encode_profile, own_profile
 from agent.cluster.keys import Keys, fingerprint
-from agent.cluster.local_health import LocalHealth, MemoryTrimmer
+from agent.cluster.local_health import LocalHealth, MemoryTrimmer, Throttle
 from agent.cluster.packet_throttle import WAITING_MAX, PacketThrottle
 from agent.cluster.peers import Endpoints, Peers
 from agent.cluster.publisher import HOT_S, Publisher
@@ -325,8 +324,7 @@ def test_only_addressees_answer_and_old_requests_are_ignored() -> None:
 
 
 def test_failing_watcher_is_counted_and_isolated() -> None:
-    faults: list[None] = []
-    events = Events(lambda: faults.append(None))
+    events = Events()
     heard: list[str] = []
     events.subscribe(lambda event: 1 / 0)  # type: ignore[arg-type, return-value]
     end = events.subscribe(lambda event: heard.append(event["member"]))
@@ -334,7 +332,7 @@ def test_failing_watcher_is_counted_and_isolated() -> None:
     end()
     end()
     events.emit("join", "b")
-    assert (heard, len(faults), events.counts) == (["a"], 2, {"join": 2})
+    assert (heard, events.faults, events.counts) == (["a"], 2, {"join": 2})
 
 
 def test_memory_is_released_once_after_a_join_burst() -> None:
