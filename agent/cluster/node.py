@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from agent.cluster.config import ClusterConfig
 from agent.cluster.diagnostics import Diagnostics
-from agent.cluster.discovery import Discovery, parse_place
+from agent.cluster.discovery import Discovery, Source, parse_place
 from agent.cluster.discovery.joiner import Joiner
+from agent.cluster.discovery.sources import AddressFile, DnsHost, StaticSeeds
 from agent.cluster.events import Event
 from agent.cluster.frame import ANSWER, ASK, GOSSIP
 from agent.cluster.gossip import io as gossip
@@ -42,7 +43,6 @@ from agent.cluster.publisher import Publisher
 from agent.cluster.purges import Purges
 from agent.cluster.rpc import Acting, MemberRpc
 from agent.cluster.snapshot import Row, health_json, member_json, row
-from agent.cluster.sources import sources
 from agent.cluster.state import ClusterState
 from agent.cluster.stats import ClusterStats
 from agent.cluster.status import KeysChanged, NodeSnapshot, Wan
@@ -158,14 +158,14 @@ class ClusterNode(ClusterState):
         now = time.monotonic()
         core = GossipCore(self.name, int(time.time() * 1000), GossipConfig(), rng, now)
         self.gossiper = Gossiper(core, self._on_gossip_effect, log)
-        self.swim = Swim(swim_config, own, rng.random, now, encoded_size, lambda join: self._push_pull_state(), version_objection)
+        self.swim = Swim(swim_config, own, rng.random, now, encoded_size, self._push_pull_state, version_objection)
         self.driver = Driver(self.swim, self.throttle, self.envelope, self._on_member_effect, log)
         self.rpc = MemberRpc(self.name, self._send_rpc, self._act)
         self.key_rotation = KeyRotation(self, self.regions)
         self.publisher = Publisher(self.gossiper.order, lambda text: log.warning("cluster_gossip_refused", text=text))
         self.purges = Purges(self, self.regions)
         self.joiner = Joiner(self.driver.join, self.live_places, time.monotonic, rng.random)
-        self.discovery = Discovery(sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, rng.random)
+        self.discovery = Discovery(_sources(config, self.name, place_of(own.address, own.port)), self.joiner.on_found, log, rng.random)
         self.since[self.name] = now
         await self.driver.start()
         self.gossiper.start()
@@ -516,6 +516,26 @@ class ClusterNode(ClusterState):
         self.notify_endpoints()
         if self.gateway is not None:
             self.gateway.export()
+
+
+def _sources(config: ClusterConfig, name: str, own: Place) -> list[Source]:
+    """Build the configured discovery sources, importing only those in use. `own` is the address to announce over mDNS."""
+    discovery = config.discovery
+    found: list[Source] = []
+    if config.seeds:
+        found.append(StaticSeeds(config.seeds, discovery.port))
+    found.extend(DnsHost(host, discovery.port) for host in discovery.dns)
+    if discovery.file:
+        found.append(AddressFile(discovery.file, discovery.port))
+    if discovery.srv:
+        from agent.cluster.discovery.srv import DnsSrv
+
+        found.extend(DnsSrv(service) for service in discovery.srv)
+    if discovery.mdns:
+        from agent.cluster.discovery.mdns import Mdns
+
+        found.append(Mdns(config.name, name, own if ":" not in own[0] else None))
+    return found
 
 
 def _soon(callback: Callable[[], None]) -> None:

@@ -204,12 +204,10 @@ class Nodes:
         self._touch(self.own)
         return True
 
-    def reconcile_own_generation(self, generation: int, floor: int, now: float) -> bool:
+    def reconcile_own_generation(self, generation: int, floor: int, now: float) -> None:
         """Raise our generation if a peer is ahead of our own state, which means that a restart did not raise it."""
-        if (generation, floor) <= (self.own.generation, self.own.floor) or generation >= NUMBER_MAX:
-            return False
-        self.own.advance_generation(generation + 1, now)
-        return True
+        if (generation, floor) > (self.own.generation, self.own.floor) and generation < NUMBER_MAX:
+            self.own.advance_generation(generation + 1, now)
 
     def _may_add(self, name: str, generation: int) -> bool:
         if len(self.by_name) >= self.limits.nodes_max:

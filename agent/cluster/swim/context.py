@@ -47,17 +47,7 @@ class Awareness:
 class Counters:
     """Cumulative counters for metrics."""
 
-    __slots__ = (
-        "ignored",
-        "lag_s",
-        "lags",
-        "probes",
-        "probes_failed",
-        "probes_indirect",
-        "probes_stream",
-        "refutations",
-        "suspicions",
-    )
+    __slots__ = ("ignored", "lag_s", "probes", "probes_failed", "probes_indirect", "probes_stream", "refutations", "suspicions")
 
     def __init__(self) -> None:
         self.probes = 0
@@ -69,7 +59,6 @@ class Counters:
         self.suspicions = 0
         self.refutations = 0
         """Accusations that this member refuted."""
-        self.lags = 0
         self.lag_s = 0.0
         """Total pause time excluded from timers."""
         self.ignored = 0

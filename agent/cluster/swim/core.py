@@ -115,16 +115,11 @@ def no_objection(_name: str, _meta: bytes) -> str:
     return ""
 
 
-def no_state(_join: bool) -> bytes:
-    """The default application state for a push/pull, which is empty."""
-    return b""
-
-
 class Swim:
     """The membership protocol for the local member `own`, starting at its incarnation.
 
     `uniform` returns a random number in [0, 1). `sizer` returns a message's encoded length and is called once per broadcast.
-    `app_state(join)` returns the application's part of a push/pull. `objection(name, meta)` returns the reason to refuse a member, if any.
+    `app_state()` returns the application's part of a push/pull. `objection(name, meta)` returns the reason to refuse a member, if any.
     """
 
     def __init__(
@@ -134,7 +129,7 @@ class Swim:
         uniform: Callable[[], float],
         now: float,
         sizer: Callable[[Message], int] = size_of,
-        app_state: Callable[[bool], bytes] = no_state,
+        app_state: Callable[[], bytes] = bytes,
         objection: Callable[[str, bytes], str] = no_objection,
     ) -> None:
         self._config = config
@@ -240,9 +235,7 @@ class Swim:
     def _exclude_pause(self, lag_s: float) -> None:
         """Exclude a process pause from all timers, so that it causes no false suspicions (see `lag_forgiven`)."""
         self._paused_s += lag_s
-        counters = self._context.counters
-        counters.lags += 1
-        counters.lag_s += lag_s
+        self._context.counters.lag_s += lag_s
         if lag_s >= self._config.probe_timeout_s:
             self._context.awareness.apply(1)
 

@@ -16,7 +16,7 @@ JOINS_MAX: Final = 256
 
 
 class Exchange:
-    def __init__(self, context: SwimContext, rules: Rules, app_state: Callable[[bool], bytes]) -> None:
+    def __init__(self, context: SwimContext, rules: Rules, app_state: Callable[[], bytes]) -> None:
         self._context = context
         self._rules = rules
         self._app_state = app_state
@@ -73,7 +73,7 @@ class Exchange:
                 self._joins[self._context.open_stream(address, self._local_state(join=True))] = address
 
     def _local_state(self, *, join: bool) -> PushPull:
-        return PushPull(self._context.members.view(), join, self._app_state(join))
+        return PushPull(self._context.members.view(), join, self._app_state())
 
     def on_request(self, stream: int, remote: PushPull) -> None:
         """Respond with the local state, then merge the peer's."""
@@ -93,12 +93,12 @@ class Exchange:
             self._context.out.append(JoinEnded(address, reason))
         return True
 
-    def on_failure(self, stream: int, reason: str) -> bool:
+    def on_failure(self, stream: int, reason: str) -> None:
         address = self._joins.pop(stream, None)
         if address is not None:
             self._context.out.append(JoinEnded(address, reason or "failed"))
-            return True
-        return self._syncs.pop(stream, None) is not None
+        else:
+            self._syncs.pop(stream, None)
 
     def _merge(self, remote: PushPull, *, asked: bool) -> None:
         self._rules.on_states(remote.nodes)

@@ -105,7 +105,7 @@ class SimulatedMembers:
             self.gossip.step(now, Received(encode_gossip(Delta((NodeDelta(node.name, 1, 0, 0, len(items), len(items), items),)))))
         own = nodes[0]
         core = AllMembersSwim(
-            LOCAL, own, random.Random(2).random, now, encoded_size, lambda _: self._framed(self.gossip.push_pull(time.monotonic()))
+            LOCAL, own, random.Random(2).random, now, encoded_size, lambda: self._framed(self.gossip.push_pull(time.monotonic()))
         )
         core.load(nodes)
         self.core = core

@@ -7,12 +7,13 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.cluster.swim.config import PRESETS, SwimConfig, lifeguard, plain, validate
+from agent.cluster.swim.config import PRESETS, SwimConfig
 from tests.simulators.engine import Engine
 from tests.simulators.network import NetworkConfig
 from tests.simulators.swim.recorder import Crash, Recorder
 from tests.simulators.swim.scenarios import SCENARIOS, network_for
 from tests.simulators.swim.swarm import Swarm
+from tests.simulators.swim.variants import lifeguard, plain, validate
 
 SETTINGS = ("ours", "lifeguard", "plain")
 

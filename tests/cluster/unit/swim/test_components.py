@@ -4,13 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from agent.cluster.swim.broadcasts import Broadcasts
-from agent.cluster.swim.config import LAN, PRESETS, plain, validate
+from agent.cluster.swim.config import LAN, PRESETS
 from agent.cluster.swim.context import Awareness
 from agent.cluster.swim.members import Suspicion, place_of, suspicion_min_s, suspicion_timeout_s
 from agent.cluster.swim.messages import Suspect, User
 from agent.cluster.swim.schema import pack_body
 from agent.cluster.swim.serf import DEDUPLICATION_MAX, RELAYED_BYTES_MAX, Relay
 from agent.cluster.swim.sizes import PACKED_BYTES, size_of
+from tests.simulators.swim.variants import plain, validate
 
 
 @pytest.mark.parametrize("name", sorted(PRESETS))

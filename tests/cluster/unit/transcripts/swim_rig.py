@@ -23,9 +23,10 @@ from msgspec.structs import replace
 
 from agent.cluster.swim import io
 from agent.cluster.swim import messages as m
-from agent.cluster.swim.config import LAN, lifeguard, plain
+from agent.cluster.swim.config import LAN
 from agent.cluster.swim.core import Swim
 from tests.harness.transcripts.dialogue import replayed
+from tests.simulators.swim.variants import lifeguard, plain
 
 FOLDER = Path(__file__).with_name("swim")
 
