@@ -56,7 +56,8 @@ ifeq ($(BUILD),wheel)
 	rm -f $(VENV)/.dev $(VENV)/.run
 	$(PIP) install --quiet --force-reinstall --no-deps dist/pilotfish-[0-9]*.whl
 endif
-	PILOTFISH_TEST_SUITE=full $(if $(filter wheel,$(BUILD)),PILOTFISH_TEST_BUILD=installed) COMPAT_RELEASE=$(RELEASE_DIR) $(PYTEST) $(ARGS) tests/$*
+	PILOTFISH_TEST_SUITE=full $(if $(filter wheel,$(BUILD)),PILOTFISH_TEST_BUILD=installed) COMPAT_RELEASE=$(RELEASE_DIR) \
+	  $(PYTEST) --no-loadscope-reorder $(ARGS) tests/$*
 
 test-all: $(SUITES) ## run the tests of every subsystem and those across them, slow ones too
 

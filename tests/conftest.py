@@ -5,6 +5,7 @@ import fcntl
 import gc
 import re
 import signal
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -86,3 +87,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem.removeprefix("test_")))
+    if FULL:
+        _start_long_modules_first(items)
+
+
+def _start_long_modules_first(items: list[pytest.Item]) -> None:
+    """Otherwise one worker ends the run alone. A module counts as long if it has slow tests, and the longer its timeout is."""
+    lengths: Counter[Path] = Counter()
+    for item in items:
+        if item.get_closest_marker("slow"):
+            timeout = item.get_closest_marker("timeout")
+            lengths[item.path] = max(lengths[item.path], timeout.args[0] if timeout else 1)
+    items.sort(key=lambda item: -lengths[item.path])
