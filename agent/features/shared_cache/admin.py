@@ -15,7 +15,7 @@ from agent.proxy.remote_cache.spaces import space_of
 from agent.runtime.routes import Route
 
 if TYPE_CHECKING:
-    from agent.features.shared_cache.feature import SharedCacheFeature
+    from agent.features.shared_cache.service import SharedCache
 
 
 class SharedCacheApi(AdminApi):
@@ -43,7 +43,7 @@ class SharedCacheApi(AdminApi):
             raise RequestError(400, f"url: expected http://host/path: {error}") from None
 
 
-def _describe(sharing: SharedCacheFeature, service: str, url: str) -> SharedCacheStatus:
+def _describe(sharing: SharedCache, service: str, url: str) -> SharedCacheStatus:
     """Build the response to `GET /cluster/cache`. Raises ValueError for an invalid URL."""
     fleet = sharing.fleet
     found: SharedCacheStatus = {"spaces": {}, "peers": {}, "owner": "", "warm": sharing.warm}

@@ -7,7 +7,7 @@ from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
     from agent.cache.peers.service import PeerCache
-    from agent.features.shared_cache.feature import SharedCacheFeature
+    from agent.features.shared_cache.service import SharedCache
     from agent.proxy.remote_cache.purges import ResponsePurges
     from agent.proxy.remote_cache.stats import RemoteCacheStats
     from agent.proxy.remote_cache.tiers import ResponseTiers
@@ -101,7 +101,7 @@ def _outcome_name(code: int) -> str:
     return OUTCOMES[code]
 
 
-def sharing_metrics(families: Families, sharing: SharedCacheFeature) -> None:
+def sharing_metrics(families: Families, sharing: SharedCache) -> None:
     stats, remote = sharing.remote_cache.stats, sharing.remote_cache.remote
     _LOOKUPS.collect(families, stats)
     if remote is not None:

@@ -6,9 +6,9 @@ from agent.features.tiers.spec import SPEC as TIERS_SPEC
 from agent.framework.spec import AdminRoutes, FeatureSpec, ServiceKey, StopPhase
 
 if TYPE_CHECKING:
-    from agent.features.shared_cache.feature import SharedCacheFeature
+    from agent.features.shared_cache.service import SharedCache
 
-SHARED_CACHE: ServiceKey[SharedCacheFeature] = ServiceKey("shared cache")
+SHARED_CACHE: ServiceKey[SharedCache] = ServiceKey("shared cache")
 """Published in `start`."""
 
 SPEC = FeatureSpec(
