@@ -86,7 +86,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run each module on one worker, so that its servers start once and its tests run in a repeatable order."""
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
-            item.add_marker(pytest.mark.xdist_group(item.path.stem.removeprefix("test_")))
+            item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem.removeprefix('test_')}"))
     if FULL:
         _start_long_modules_first(items)
 
