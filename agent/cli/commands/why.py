@@ -69,7 +69,7 @@ def as_text(found: Explanation) -> str:
     ask = found["request"]
     took = f"{found['ms']:g} ms"
     lines = [f"{ask['method']} http://{ask['authority']}{ask['target']} -> {found['status']} ({found['outcome']}) in {took}"]
-    if found["flag"]:
+    if found.get("flag"):
         lines.append(f"  {found['flag']}: {found['flag_meaning']}; {found['detail']}")
     for step in found["steps"]:
         at = f"{step['at_ms']:8.3f} ms" if "at_ms" in step else " " * 11
@@ -77,7 +77,7 @@ def as_text(found: Explanation) -> str:
         rest = ", ".join(f"{key}={_short(value)}" for key, value in fields.items() if value not in ("", None, []))
         lines.append(f"{at}  {STEP_TITLES.get(step['step'], step['step'])}: {rest}".removesuffix(": "))
         lines.extend(dict.fromkeys(f"{'':15}{_candidate(row)}" for row in step.get("compared", [])))  # a sole endpoint is drawn twice
-    configured = {path: row for path, row in found["settings"].items() if row["source"] != "default"}
+    configured = {path: row for path, row in found.get("settings", {}).items() if row["source"] != "default"}
     if configured:
         lines.append("settings (all others are defaults; --json lists them):")
         lines.extend(f"  {path} = {json.dumps(row['value'])}  from {row['source']}" for path, row in configured.items())

@@ -19,18 +19,20 @@ class EffectiveSetting(TypedDict):
 
 
 class Explanation(TypedDict):
-    agent: str
-    id: str
+    """A dry run of a chat completion has only the required fields."""
+
+    agent: NotRequired[str]
+    id: NotRequired[str]
     request: RequestLine
-    service: str
+    service: NotRequired[str]
     status: Count
     grpc_status: NotRequired[str]
     outcome: str
-    cache_status: str
-    flag: str
-    flag_meaning: str
-    detail: str
-    endpoint: str
+    cache_status: NotRequired[str]
+    flag: NotRequired[str]
+    flag_meaning: NotRequired[str]
+    detail: NotRequired[str]
+    endpoint: NotRequired[str]
     ms: float
     steps: list[Annotated[dict[str, Any], Meta(extra_json_schema={"required": ["step"]})]]
-    settings: dict[str, EffectiveSetting]
+    settings: NotRequired[dict[str, EffectiveSetting]]

@@ -104,6 +104,7 @@ def test_failure_is_logged_without_the_password(tmp_path, url, options, problem)
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
+@pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
 def test_rabbitmq(tmp_path):
     with own_network(), rabbitmq(tmp_path), pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", heartbeat=0)) as connection:
         channel, events = connection.channel(), []

@@ -229,6 +229,12 @@ class CellScenario(Scenario):
 
     # -- checks
 
+    def check_api(self, name):
+        """The directory's cell sends a restored cell the missing lore in the background."""
+        lore = [write for write in messages(self.events) if write.form == "lore"]
+        eventually_empty(lambda: [write for write in lore if not self.shows(name, write)], f"{name} to have all lore")
+        super().check_api(name)
+
     def check_exports_and_files(self, name):
         super().check_exports_and_files(name)
         shown = [write for write in messages(self.events) if write.form != "lore"]
