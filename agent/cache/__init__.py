@@ -27,6 +27,6 @@ A write gets a version in `objects.writing` and goes to the tiers. `objects.cohe
 - The loss of peers or Redis costs hits. A request waits for them only until its deadline.
 - docs/concepts/coherence.md gives the bounds on staleness.
 
-**Interface.** The proxy uses `http`, `prefetch`, `peers.service`, and the `Tier` of `redis.interfaces`. Applications reach objects through
+**Interface.** The proxy uses `http`, `prefetch`, `peers`, and the tiers and purge log of `redis`. Applications reach objects through
 the routes in `objects.endpoints`. Operators' programs may use `redis.manager`.
 """

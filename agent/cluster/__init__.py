@@ -24,6 +24,6 @@ The modules beside them make up the `node`. A `gateway` is a node that also join
 - A member that cannot repair a gap in the invalidations marks its older cache entries stale.
 - Input from peers is bounded, and so is the time that the event loop spends on it (`packet_throttle`).
 
-**Interface.** Others call `node.ClusterNode`, with the values in `gossip.facts` and `gossip.interfaces`. `discovery` also resolves the
+**Interface.** Others call `node.ClusterNode`, with the values and messages that `gossip` and `swim` define. `discovery` also resolves the
 addresses of cells and coordinators.
 """

@@ -26,5 +26,5 @@ The leader selects the voters with `placement`.
 - The machine reads no clock. It takes its time from the log (`machine_time`).
 - Applying and snapshotting run in short slices, and members snapshot at different indexes.
 
-**Interface.** Features call `service`. Scenes and strong documents use `state.client`, with the commands in `machine.commands`.
+**Interface.** Features call `service`. Scenes use `state.client` and strong documents `state.api`, with the commands in `machine.commands`.
 """

@@ -18,7 +18,7 @@ In the background, `watcher` follows the shard map, and `recovery` finishes the 
 - A connection holds the shared fence lock, and a bucket changes its owner only under the exclusive lock. No clock decides it.
 - A row on one shard decides each two-phase commit. No timeout does.
 - The planner refuses a statement that it cannot divide among the shards.
-- Values enter generated SQL only through t-strings, which `sql.quoting` or psycopg quotes.
+- Values enter administrative SQL only through t-strings, which `sql.quoting` or psycopg quotes.
 
 **Interface.** Applications connect with any PostgreSQL driver. The CLI and the coordinator call `admin`. No other subsystem imports this
 one.

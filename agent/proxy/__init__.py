@@ -26,6 +26,6 @@
 - Counters are plain integers and diagnostics are typed fields. They are formatted only for a scrape or `GET /why`.
 
 **Interface.** `DataPath` holds the shared clusters, policies, cache store, counters and limits. It reads the monotonic clock once per
-event-loop callback, and derives wall time from an offset. The fleet's services steer it through `agent_state`, with the settings and
-tables of `routing` and `shards`. Role-play reads model output with `inference.core`. Plugins see only `agent.hooks`.
+event-loop callback, and derives wall time from an offset. The fleet's services reach it through `agent_state`, and use `routing`,
+`shards` and `upstream`. Role-play reads model output with `inference.core`. Plugins see only `agent.hooks`.
 """

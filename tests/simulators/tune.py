@@ -1,7 +1,7 @@
 """Train a model that selects the consensus mode and election timeout: ``python -m tests.simulators.tune``.
 
 Each scenario simulates a group under load, with network latency, jitter, loss, crashes and conflicting commands, once per candidate
-setting. The model predicts mean command latency from the metrics available to an agent (`core.modes.adviser`).
+setting. The model predicts mean command latency from the metrics available to an agent (`agent.consensus.modes.core.adviser`).
 Its choices on held-out scenarios are compared with the rules, the default and the best
 candidate. ``--out FILE`` writes the model for `consensus.model` if it beats the rules.
 """

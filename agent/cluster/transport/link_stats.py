@@ -13,7 +13,7 @@ LOG_INTERVAL_S: Final = 10.0
 class LinkStats:
     """Gossip traffic counters.
 
-    `dropped` is keyed by `core.swim.errors.REASONS`, `too_many_streams`, `stream_timeout`, `stream_broken` and `tls`.
+    `dropped` is keyed by `swim.errors.REASONS`, `too_many_streams`, `stream_timeout`, `stream_broken` and `tls`.
     """
 
     def __init__(self, log: Logger, clock: Callable[[], float]) -> None:

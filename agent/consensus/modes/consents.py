@@ -81,7 +81,7 @@ class Consents:
 
 
 class ProposalValidator:
-    """Implements `pbft.normal.Acceptable`."""
+    """Implements `pbft.normal_case.Acceptable`."""
 
     def __init__(self, machine_time: MachineTime, consents: Consents) -> None:
         self._time = machine_time

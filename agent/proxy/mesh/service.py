@@ -54,7 +54,7 @@ ADDED_PER_S: Final = 128
 CHANGED_MIN: Final = 0.1
 """The published filter is rebuilt only if more than this fraction of the keys changed."""
 OLD_S: Final = 5.0
-"""Age at which a report triggers a probe. Half its lifetime (`advice.FRESH_S`), which leaves time for the response."""
+"""Age at which a report triggers a probe. Half its lifetime (`peer_reports.FRESH_S`), which leaves time for the response."""
 PROBES_PER_S: Final = 8
 """About 2 kB/s, enough to keep 40 members fresh."""
 IN_USE_S: Final = 10.0

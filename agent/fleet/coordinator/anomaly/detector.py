@@ -2,7 +2,7 @@
 
 Five scores measure how far a point is from everything in recent history: its value, its sustained offset from the median, its value
 given the moving average, its volatility, and its distance from the same time on the previous seven days. Three more
-(`outliers`) find a fault that resembles an earlier one. A sum above 1 is anomalous. No distribution is assumed, so bursty and multimodal
+find a fault that resembles an earlier one. A sum above 1 is anomalous. No distribution is assumed, so bursty and multimodal
 series stay quiet.
 """
 

@@ -90,7 +90,7 @@ def test_kafka_advertises_the_agents_published_port(services, broker, port):
     assert agent["services"][f"{broker}-clients"]["endpoints"] == [f"{broker}:9094"]
 
 
-@pytest.mark.xdist_group("opensearch")  # documents/test_search_index.py says why
+@pytest.mark.xdist_group("opensearch")  # events/test_search_index.py says why
 def test_three_opensearch_nodes(services, tmp_path):
     """On loopback, the nodes skip the bootstrap checks that they make in a container."""
     hosts = {"elasticsearch": "127.0.0.11", "elasticsearch-2": "127.0.0.12", "elasticsearch-3": "127.0.0.13"}
