@@ -83,12 +83,21 @@ def pytest_make_collect_report(collector: pytest.Collector):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run each module on one worker, so that its servers start once and its tests run in a repeatable order."""
+    """Run each module on one worker, so that its servers start once and its tests run in a repeatable order.
+
+    A slow test that shares no fixture may run on any worker.
+    """
     for item in items:
-        if item.get_closest_marker("xdist_group") is None:
+        is_independent = item.get_closest_marker("slow") is not None and not _shares_a_fixture(item)
+        if item.get_closest_marker("xdist_group") is None and not is_independent:
             item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem.removeprefix('test_')}"))
     if FULL:
         _start_long_modules_first(items)
+
+
+def _shares_a_fixture(item: pytest.Item) -> bool:
+    definitions = item._fixtureinfo.name2fixturedefs.values()  # pytest has no public way to ask before a test runs
+    return any(overrides[-1].scope in ("class", "module", "package") for overrides in definitions)
 
 
 def _start_long_modules_first(items: list[pytest.Item]) -> None:
