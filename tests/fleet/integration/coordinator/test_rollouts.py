@@ -199,7 +199,14 @@ def test_step_paused_for_low_traffic_restarts_on_resume() -> None:
     plan = {**QUICK, "requests_min": 1_000_000, "step_max": "3s"}
     with Upstream(response("old")) as old, Upstream(response("new")) as new, fleet(old, new, "a") as (head, _):
         begin(head, plan)
-        found = wait_until(lambda: (row := stands(head))["phase"] == "paused" and row["share"] and row, "it to wait for a person")
+
+        def paused_in_a_step():
+            row = stands(head)
+            if row["phase"] == "paused" and not row["share"]:  # on a busy machine, `step_max` can pass before the first step
+                ask(head, "POST", "/v1/rollouts/web/resume")
+            return row["phase"] == "paused" and row["share"] and row
+
+        found = wait_until(paused_in_a_step, "it to wait for a person")
         assert "no decision after 3 s" in found["now"]
         assert ask(head, "POST", "/v1/rollouts/web/resume")[1]["phase"] == "running"
         again = wait_until(lambda: (row := stands(head))["phase"] == "paused" and row, "it to wait again")
