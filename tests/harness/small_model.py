@@ -24,10 +24,11 @@ PORT = 18000
 
 def _download(name: str) -> bytes:
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
+    os.environ["HF_HUB_ETAG_TIMEOUT"] = "300"  # the years that some mirrors recommend overflow the client's timer
     from huggingface_hub import hf_hub_download  # reads its variables on import
 
     try:
-        return Path(hf_hub_download(REPOSITORY, name, etag_timeout=30)).read_bytes()
+        return Path(hf_hub_download(REPOSITORY, name)).read_bytes()
     except Exception as error:  # the client raises its HTTP library's errors too
         pytest.skip(f"cannot download {name} of {REPOSITORY} from Hugging Face: {error}")
 
