@@ -20,7 +20,9 @@ def test_every_test_is_in_a_folder_of_the_release_check():
 
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_a_target_runs_the_whole_folder(folder):
-    planned = subprocess.check_output(["make", "--dry-run", "--old-file=test-tools-slow", f"test-{folder}", "ARGS="], cwd=ROOT, text=True)
+    planned = subprocess.check_output(
+        ["make", "--no-print-directory", "--dry-run", "--old-file=test-tools-slow", f"test-{folder}", "ARGS="], cwd=ROOT, text=True
+    )
     command = planned.strip().splitlines()[-1]
     assert command.endswith(f" tests/{folder}") and "slow" not in command
     assert folder == "across" or (ROOT / "agent" / folder).is_dir()
