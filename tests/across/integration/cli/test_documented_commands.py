@@ -27,7 +27,8 @@ ROOT = Path(__file__).resolve().parents[4]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 # Not to be run here: they install, run for long, need root, or stand for the reader's own program.
 ELSEWHERE = re.compile(
-    r"make (up|test|sidecar-cost)\b|sudo |(PILOTFISH_COMPILE=0 )?pip install|python -m agent\.ml\.|pilotfish (agent|coordinator|up)\b|"
+    r"make (up|test|sidecar-cost)\b|sudo |(PILOTFISH_COMPILE=0 )?pip install|python -m (agent\.ml\.|tests\.simulators\.tune)|"
+    r"pilotfish (agent|coordinator|up)\b|"
     r"PILOTFISH_MEMORY_LIMIT=\S+ pilotfish agent|python -m loadtest\.(roleplay|users)|python3 -m http\.server|"
     r"python3 -m venv|curl \S+/v1/chat/completions|"
     r"(?i:http_proxy)=|docker compose|helm upgrade |PILOTFISH_TOKEN=|nft\b|iptables\b|table inet|chain out|type nat|meta skgid|[}]|END\b"
