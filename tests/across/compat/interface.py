@@ -148,12 +148,15 @@ def collect(build, exports, recorded_owners=(), typescript=True):
 
 
 def load_record():
-    """The recorded names. Those of a module that the upgrade page lists as moved are expected at its new place."""
-    text = RECORD.read_text()
-    for old, new in re.findall(r"(?m)^\| `(agent\.[\w.]+)` \| `(agent\.[\w.]+)` \|$", UPGRADE_PAGE.read_text()):
-        text = text.replace(f" {old}.", f" {new}.")
-    lines = text.splitlines()
+    lines = RECORD.read_text().splitlines()
     return {owner: set(members) for owner, *members in (line.split("\t") for line in lines)}
+
+
+def after_moves(record):
+    """The record, with each module that the upgrade page lists as moved at its new place."""
+    for old, new in re.findall(r"(?m)^\| `(agent\.[\w.]+)` \| `(agent\.[\w.]+)` \|$", UPGRADE_PAGE.read_text()):
+        record = {owner.replace(f" {old}.", f" {new}."): names for owner, names in record.items()}
+    return record
 
 
 def recorded_exports(record):

@@ -4,13 +4,13 @@ import tomllib
 
 from tests.across.compat.behaviour.comparison import INTENDED
 from tests.across.compat.builds import CURRENT
-from tests.across.compat.interface import breaking_changes, collect, load_record, recorded_exports, without_upgrade_step
+from tests.across.compat.interface import after_moves, breaking_changes, collect, load_record, recorded_exports, without_upgrade_step
 from tests.harness.agent import ROOT
 
 
 def test_documented_names_are_kept():
     """`make compat` also checks the TypeScript SDK."""
-    record = {owner: names for owner, names in load_record().items() if not owner.startswith("typescript ")}
+    record = {owner: names for owner, names in after_moves(load_record()).items() if not owner.startswith("typescript ")}
     current = collect(CURRENT, recorded_exports(record), record, typescript=False)
     changes = without_upgrade_step(breaking_changes(record, current))
     assert not changes, "\n".join(changes)
