@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
+from agent.documents.stored_names import MarkerPath
 
 EDIT_BYTES_MAX: Final = 64 * 1024
 
@@ -31,6 +32,8 @@ def edit_of(change: Change, document: Document, added: list[Entry], removed: lis
     removes_only_events = len(removed) == len(removed_events)
     if not is_applied_in_full or not removes_only_events or not (added or removed):
         return None
+    if removed_events:
+        added = [entry for entry in added if entry.path != MarkerPath.CHAT_DELETED_MESSAGES]
     size = 0
     for entry in added:
         size += len(entry.value)

@@ -58,6 +58,7 @@ class MarkerPath:
     CHAT_BRANCH: Final = ("", "branch")
     DELETING: Final = ("", "deleting")
     CHAT_DELETED_BRANCHES: Final = ("", "deleted branches")
+    CHAT_DELETED_MESSAGES: Final = ("", "deleted messages")
     MOVED_ENTRIES: Final = ("", "moved")
     ROOM_ERASED: Final = ("yjs_erased",)
     ROOM_REMOVED_USER: Final = ("yjs_removed",)

@@ -352,16 +352,19 @@ class Persona:
         *,
         user: str | None = None,
         metadata: Mapping[str, Any] | None = None,
+        restore: bool = False,
     ) -> int:
         """Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
 
         Each has `id`, `author`, `time` in Unix seconds, and `content` or `payload`. It may have `metadata`, `author_name`, `user`,
         `reply_to`, `alternative_to` and `branch`. The argument `metadata` becomes the conversation's, unless that has some.
+        Deleted messages are skipped too, as are those from before the conversation's deletion or erasure, unless you pass `restore`.
         """
+        query = {"restore": "true"} if restore else {}
         imported = 0
         for batch in _batches(messages):
             body = _given(messages=batch, user=user, metadata=metadata)
-            imported += (await self._request("POST", "import", body, conversation=conversation))["imported"]
+            imported += (await self._request("POST", "import", body, conversation=conversation, **query))["imported"]
         return imported
 
     async def add_alternative(

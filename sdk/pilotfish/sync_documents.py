@@ -448,13 +448,15 @@ class Persona:
         *,
         user: str | None = None,
         metadata: Mapping[str, Any] | None = None,
+        restore: bool = False,
     ) -> int:
         """Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
 
         Each has `id`, `author`, `time` in Unix seconds, and `content` or `payload`. It may have `metadata`, `author_name`, `user`,
         `reply_to`, `alternative_to` and `branch`. The argument `metadata` becomes the conversation's, unless that has some.
+        Deleted messages are skipped too, as are those from before the conversation's deletion or erasure, unless you pass `restore`.
         """
-        return self._portal.run(self.asynchronous.import_messages(conversation, messages, user=user, metadata=metadata))
+        return self._portal.run(self.asynchronous.import_messages(conversation, messages, user=user, metadata=metadata, restore=restore))
 
     def add_alternative(
         self,

@@ -11,7 +11,7 @@ from msgspec.json import encode
 
 from agent.cli.chat_files.chat import Chat, Target
 from agent.cli.chat_files.files import Problem, read_chats
-from agent.cli.chat_files.merge import ChatMerger, MergeError
+from agent.cli.chat_files.merge import ChatMerger, DeletedChatError, MergeError
 from agent.cli.messages import plain
 from agent.roleplay.chat.conversations.conversation_model import ALTERNATIVES_MAX
 from agent.roleplay.chat.conversations.payloads import PAYLOAD_BYTES_MAX
@@ -23,6 +23,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--persona", required=True, help="persona that gets the conversations")
     parser.add_argument("--user", required=True, help="ID of the user who owns them")
     parser.add_argument("--timezone", metavar="ZONE", help="zone of times that name none, such as Europe/Paris (default: this machine's)")
+    parser.add_argument("--restore", action="store_true", help="also import the chats that have been deleted or emptied here")
     parser.add_argument("--dry-run", action="store_true", help="print each conversation as JSON, and store nothing")
 
 
@@ -38,7 +39,7 @@ def run(args: argparse.Namespace) -> int:
     with Sidecar(args.api, timeout_s=60.0) as sidecar:
         for path in args.paths:
             for found in read_chats(path, target):
-                problem = found if isinstance(found, Problem) else _import(sidecar, found, target, args.dry_run)
+                problem = found if isinstance(found, Problem) else _import(sidecar, found, target, args)
                 if problem is not None:
                     has_failed = True
                     print(plain(f"{problem.place}: {problem.detail}"), file=sys.stderr)
@@ -53,15 +54,18 @@ def _build_search_index(sidecar: Sidecar, user: str) -> None:
         sidecar.search_messages(user, "imported", limit=1)
 
 
-def _import(sidecar: Sidecar, chat: Chat, target: Target, is_dry_run: bool) -> Problem | None:
+def _import(sidecar: Sidecar, chat: Chat, target: Target, args: argparse.Namespace) -> Problem | None:
     name = f"{target.user}/{chat.name}"
-    if is_dry_run:
+    if args.dry_run:
         print(json.dumps({"conversation": name, "metadata": chat.metadata, "messages": chat.messages}))
         return None
     described = f"{name} ({chat.metadata['title']})"
     oversized = _remove_oversized_payloads(chat)
     try:
-        imported = ChatMerger(sidecar.persona(target.persona), name, target.user, chat).run()
+        imported = ChatMerger(sidecar.persona(target.persona), name, target.user, chat).run(restore=args.restore)
+    except DeletedChatError:
+        print(plain(f"{described}: skipped, since it has been deleted here; --restore brings it back"), flush=True)
+        return None
     except MergeError as error:
         return Problem(described, str(error))
     except (InvalidRequest, Conflict) as error:

@@ -8,6 +8,7 @@ Text that has been removed from the conversation since is left out.
 import re
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from itertools import chain, count
 from typing import Final
 
@@ -20,7 +21,9 @@ from pilotfish.sync_documents import Persona
 
 PAGE: Final = 200
 _SILLYTAVERN_ID: Final = re.compile(r"m\d+(~\d+)?")
-_REMOVED_VERSION: Final = "it has a version that was deleted here, so the rest is left out; to replace the chat, delete it and import again"
+_REMOVED_VERSION: Final = (
+    "it has a version that was deleted here, so the rest is left out; to replace the chat, delete it and import with --restore"
+)
 
 
 def _former_texts(version: Alternative | Message) -> list[forgetting.Trace]:
@@ -63,6 +66,10 @@ class RemovedTexts:
 
 class MergeError(Exception):
     """The conversation cannot be made to read like the export."""
+
+
+class DeletedChatError(Exception):
+    """The conversation has been deleted or emptied since an earlier import."""
 
 
 def _versions(message: Message) -> list[Alternative | Message]:
@@ -109,13 +116,15 @@ class ChatMerger:
         self._following = self._read()
         """The stored messages after the record that was replayed last."""
 
-    def run(self) -> int:
-        """Returns how many messages and alternatives were new. Raises MergeError or SidecarError."""
+    def run(self, *, restore: bool = False) -> int:
+        """Returns how many messages and alternatives were new. Raises MergeError, DeletedChatError or SidecarError."""
         for message in self._read(all_branches=True):
             self._taken_ids.add(message.id)
             self._taken_ids.update(version.id for version in message.alternatives)
             for version in _versions(message):
                 self._removed.add(version)
+        if not self._taken_ids:
+            return self._import_whole(restore=restore)
         for record in self._chat.messages:
             self._replay(record)
         surplus = next(self._following, None)
@@ -123,6 +132,14 @@ class ChatMerger:
         if surplus is not None and _was_imported(surplus):
             raise MergeError(f"an earlier import has later messages that this export lacks, from {surplus.content[:40]!r} on; they stay")
         return self._imported
+
+    def _import_whole(self, *, restore: bool) -> int:
+        """Fill an empty conversation. The agent leaves out the first message only if it has been deleted."""
+        store = partial(self._persona.import_messages, self._conversation, user=self._user, metadata=self._chat.metadata, restore=restore)
+        first, others = self._chat.messages[:1], self._chat.messages[1:]
+        if store(first) < len(first):
+            raise DeletedChatError
+        return len(first) + store(others)
 
     def _read(self, after: str = "", *, all_branches: bool = False) -> Iterator[Message]:
         while True:
@@ -149,7 +166,7 @@ class ChatMerger:
             return
         if stored.author != record["author"]:
             found = f"{record['content'][:40]!r} stands where the stored chat has another author's message"
-            raise MergeError(f"{found}, so the rest is left out; to replace the chat, delete it and import again")
+            raise MergeError(f"{found}, so the rest is left out; to replace the chat, delete it and import with --restore")
         self._message_ids[record["id"]] = stored.id
         self._stored[stored.id] = stored
         self._unmatched[stored.id] = _versions(stored)

@@ -24,6 +24,7 @@ LORE: Final = Parameter("lore", "Store it as lore, which every user's prompt may
 OLDEST: Final = Parameter("oldest", "Start at the first message")
 OR_MESSAGE: Final = Parameter("or_message", "Delete the message if `alternative` is its only one")
 REPLY: Final = (CONVERSATION, required(ID), Parameter("alternative", "The alternative that is streamed (default: the selected one)"))
+RESTORE: Final = Parameter("restore", "Also import the messages that have been deleted or erased here")
 USER: Final = Parameter("user", "Selects one user")
 WITHIN: Final = Parameter("within", "JSON with lists of `personas`, `persona_prefixes` and `group_chats`, as a user token limits them")
 
@@ -177,7 +178,7 @@ _CONVERSATIONS: Final = (
         "personas/{name}/import",
         "conversations.import_messages",
         summary="Append a batch of messages with their original times",
-        query=for_browsers(*CONSISTENCY, CONVERSATION),
+        query=for_browsers(*CONSISTENCY, CONVERSATION, RESTORE),
         body=model.MessageImport,
         response=responses.MessagesImported,
         access=rules.write_persona,

@@ -207,15 +207,16 @@ export class Persona {
   /**
    * Append messages with their original times, in batches. Existing IDs are skipped; returns the number of new ones.
    * `metadata` becomes the conversation's, unless that has some.
+   * Deleted messages are skipped too, as are those from before the conversation's deletion or erasure, unless you pass `restore`.
    */
   async importMessages(
     conversation: string,
     messages: Iterable<ImportedMessage>,
-    { user, metadata, ...options }: Options<{ user?: string; metadata?: Record<string, unknown> }> = {},
+    { user, metadata, restore, ...options }: Options<{ user?: string; metadata?: Record<string, unknown>; restore?: boolean }> = {},
   ): Promise<number> {
     let imported = 0;
     for (const batch of batches(messages)) {
-      const call = { ...options, query: { conversation }, json: { messages: batch, user, metadata } };
+      const call = { ...options, query: { conversation, restore: restore ? "true" : undefined }, json: { messages: batch, user, metadata } };
       imported += (await this.#send<{ imported: number }>("POST", "import", call)).imported;
     }
     return imported;

@@ -24,7 +24,7 @@ from agent.documents.interface.scans import Reader, Scanner, changes_between
 from agent.documents.interface.service import DocumentService, Versioned
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core import folding
-from agent.roleplay.chat.conversations import branches, history
+from agent.roleplay.chat.conversations import branches, deleted_messages, history
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.runtime.api.errors import bad
@@ -93,7 +93,7 @@ def touched_between(reader: Reader, key: DocumentKey, after: dict[str, int], see
         messages.update(removed_events)
         messages.update(entry.key for entry in change.adds if entry.path == MESSAGES)
         has_other |= len(change.removes) > len(removed_events)
-        has_other |= any(entry.kind != Kind.LOG for entry in change.adds)
+        has_other |= any(entry.kind != Kind.LOG and entry.path != deleted_messages.MARKER for entry in change.adds)
         has_switched |= any(entry.path == branches.MARKER for entry in change.adds)
     return Touched(messages, has_other, has_switched) if len(messages) <= TOUCHED_MAX else None
 

@@ -17,7 +17,7 @@ from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.crdt.owners import former_of
 from agent.documents.crdt.partial import PartialDocument, has_duplicates, surplus
 from agent.documents.crdt.render import MISSING, value_at
-from agent.roleplay.chat.conversations import branches, deleted_branches, forgetting
+from agent.roleplay.chat.conversations import branches, deleted_branches, deleted_messages, forgetting
 from agent.roleplay.chat.conversations.payloads import checked_payload, text_of
 from agent.roleplay.chat.conversations.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
 from agent.roleplay.chat.personas.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
@@ -325,7 +325,9 @@ def delete_for_good(
 def remove(editor: Editor, message_id: str) -> None:
     """An unfinished reply leaves a tombstone, since its writer may still be storing it in another region."""
     stored = editor.document.find_event(MESSAGES, message_id)
-    if stored and any(one.is_unfinished for one in merge_versions(stored).versions()):
+    versions = merge_versions(stored).versions() if stored else []
+    deleted_messages.record(editor, versions)
+    if any(one.is_unfinished for one in versions):
         editor.delete_event(MESSAGES, message_id)
     else:
         editor.drop(stored)
@@ -357,6 +359,7 @@ def delete_alternative(
     kept = list(changed.versions())
     deleted = kept.pop(index)
     deleted_branches.record(editor, min(stored, key=Entry.order), [deleted], kept)
+    deleted_messages.record(editor, [deleted])
     changed = replace(changed, alternatives=kept)
     traces = forgetting.read(deleted.metadata, forgetting.DELETED)
     if is_imported:  # unlike a transcript, an export has every version

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,13 +20,13 @@ from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
 from agent.documents.keys import DocumentKey, check_name
 from agent.roleplay.chat.conversations import conversation_model as conversation
-from agent.roleplay.chat.conversations import history, importing, recency, redaction
+from agent.roleplay.chat.conversations import history, importing, recency, redaction, repeated_imports
 from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.deletion_fence import edit_unless_deleted, is_from_user
 from agent.roleplay.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.roleplay.chat.conversations.pruning import Pruner
-from agent.roleplay.chat.handlers.writes import ConversationWrite, MessageAddition
+from agent.roleplay.chat.handlers.writes import ConversationWrite, Guard, MessageAddition
 from agent.roleplay.chat.indexes import message_index
 from agent.roleplay.chat.indexes.message_cache import MessageCache
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
@@ -266,19 +266,25 @@ class ConversationApi:
             subject = check_name("user", message.user or batch.user or message.author)
             check_owner(call.plan.text("conversation"), subject)
         imported = 0
+        wanted = batch
+
+        def leave_out_deleted(replica: Replica) -> None:
+            nonlocal wanted
+            wanted = repeated_imports.without_deleted(replica, key, batch)
 
         def edit(editor: Editor) -> None:
             nonlocal imported
-            imported = importing.append_batch(editor, persona, batch, self._keep)
+            imported = importing.append_batch(editor, persona, wanted, self._keep)
 
         keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
         selection = Selection().add(MESSAGES, keys=keys, newest=1)
         user = batch.user or ""
+        guards = [] if call.plan.flag("restore") else [leave_out_deleted]
         is_personas = all(message.author == persona for message in batch.messages)
         if is_personas and any(message.reply_to for message in batch.messages[:1]):  # an adapter's reply, unlike a greeting
-            written = await self._write_fenced(call, key, edit, user, selection, author=persona)
+            written = await self._write_fenced(call, key, edit, user, selection, guards, author=persona)
         else:
-            written = await self.commit(call, ConversationWrite(key, edit, user, selection))
+            written = await self.commit(call, ConversationWrite(key, edit, user, selection, guards))
         return {"imported": imported, **written}
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
@@ -363,10 +369,18 @@ class ConversationApi:
         return await self._write_fenced(call, key, edit, user, Selection())
 
     async def _write_fenced(
-        self, call: Call, key: DocumentKey, edit: Callable[[Editor], object], user: str, selection: Selection, *, author: str = ""
+        self,
+        call: Call,
+        key: DocumentKey,
+        edit: Callable[[Editor], object],
+        user: str,
+        selection: Selection,
+        guards: Sequence[Guard] = (),
+        *,
+        author: str = "",
     ) -> Response:
         fence = self._fence(call, key, user, author)
-        return await fence.run(partial(self.commit, call, ConversationWrite(key, edit, user, selection, [fence.check])))
+        return await fence.run(partial(self.commit, call, ConversationWrite(key, edit, user, selection, [fence.check, *guards])))
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, self._key(call), Editor.delete)

@@ -160,7 +160,7 @@ class ImportedMessage(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MessageImport(Struct, frozen=True, forbid_unknown_fields=True):
-    """Applied as a whole and in order. Messages and alternatives whose IDs exist are skipped."""
+    """Applied as a whole and in order. Messages and alternatives whose IDs exist are skipped, and so are deleted ones."""
 
     messages: ForBrowsers[Annotated[list[ImportedMessage], Meta(max_length=IMPORT_MESSAGES_MAX)]]
     user: ForBrowsers[Name | None] = None

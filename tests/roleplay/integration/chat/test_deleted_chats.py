@@ -62,7 +62,7 @@ def test_hidden_chats_return_to_their_users(tmp_path):
 
 def fill(persona, conversation, count):
     messages = [{"id": f"m{number}", "author": "ann", "time": 1.7e9 + number, "content": f"word {number}"} for number in range(count)]
-    persona.import_messages(conversation, messages)
+    persona.import_messages(conversation, messages, restore=True)
 
 
 def test_long_chat_is_exported_deleted_and_used_again(tmp_path):
@@ -107,7 +107,9 @@ def test_a_turn_cannot_store_an_erased_user_again_until_they_return(tmp_path):
         lambda: mira.add_message("ann/1", "ann", "I am back"),
         lambda: mira.add_message("tavern", "ann", "I am back"),
         lambda: mira.add_message("ann/new", "mira", "Welcome", user="ann"),
-        lambda: mira.import_messages("ann/1", [{"id": "greeting", "author": "mira", "time": 1.7e9, "content": "Welcome"}], user="ann"),
+        lambda: mira.import_messages(
+            "ann/1", [{"id": "greeting", "author": "mira", "time": time.time(), "content": "Welcome"}], user="ann"
+        ),
     ]
     with running(tmp_path) as sidecar:
         for come_back in returns:
@@ -170,7 +172,10 @@ def test_only_a_user_or_an_import_starts_a_deleted_chat_again(tmp_path, chat, le
     with running(tmp_path) as sidecar:
         mira = sidecar.persona("mira")
         mira.add_message("bob/1", "bob", "Hello")
-        for start_again in (lambda: mira.add_message(chat, "ann", "Hello again"), lambda: mira.import_messages(chat, [greeting])):
+        for start_again in (
+            lambda: mira.add_message(chat, "ann", "Hello again"),
+            lambda: mira.import_messages(chat, [greeting], restore=True),
+        ):
             fill(mira, chat, length)
             mira.delete_conversation(chat)
             for write in late:

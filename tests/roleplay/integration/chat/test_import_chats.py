@@ -2,6 +2,7 @@
 
 import io
 import json
+import time
 import zipfile
 from datetime import timedelta, timezone
 from random import Random
@@ -206,6 +207,66 @@ def test_an_export_does_not_restore_a_deleted_branch(api, mira, tmp_path, capsys
     assert run(api, deleted, tmp_path) == 1
     assert "was deleted here" in capsys.readouterr().err
     assert texts.isdisjoint(stored_texts(mira, conversation))
+
+
+@pytest.mark.parametrize("product", ["sillytavern", "chatgpt"])
+@pytest.mark.parametrize("removal", ["deleted", "emptied", "erased"])
+def test_a_deleted_chat_returns_only_on_request(api, mira, tmp_path, capsys, product, removal):
+    user = f"{product}-{removal}"
+    export_chat(tmp_path, product, ["Hail", "I am ill"])
+    assert run(api, user, tmp_path) == 0
+    (chat,) = mira.conversations(user=user)
+    if removal == "deleted":
+        mira.delete_conversation(chat.id)
+    elif removal == "erased":
+        assert main(["documents", "erase", "--api", api, user]) == 0
+    for message in mira.history(chat.id):
+        mira.delete_message(chat.id, message.id)
+    export_chat(tmp_path, product, ["Hail", "I am ill", "Sorry"])
+    assert run(api, user, tmp_path) == 0
+    assert f"{chat.id} ({chat.metadata['title']}): skipped" in capsys.readouterr().out
+    assert stored_texts(mira, chat.id) == []
+    assert run(api, user, tmp_path, "--restore") == 0
+    export_chat(tmp_path, product, ["Hail", "I am ill", "Sorry", "Ale"])
+    assert run(api, user, tmp_path) == 0
+    assert stored_texts(mira, chat.id) == ["Hail", "I am ill", "Sorry", "Ale"]
+
+
+def records(count, **fields):
+    return [{"id": str(n), "author": "mira", "time": JUNE_19 + n, "content": f"Line {n}", **fields} for n in range(count)]
+
+
+def test_a_repeated_import_leaves_out_deleted_messages_versions_and_branches(mira):
+    chat = "ida/repeated"
+    old = records(40)
+    swipe = {"id": "b", "author": "mira", "time": JUNE_19 + 40, "content": "Swipe", "alternative_to": "38", "branch": True}
+    mira.import_messages(chat, [*old, swipe])
+    for message in old[:20]:
+        mira.delete_message(chat, message["id"])
+    mira.delete_alternative(chat, "38", "38")
+    newer = {"id": "new", "author": "ida", "time": JUNE_19 + 41, "content": "New", "reply_to": "0"}
+    assert mira.import_messages(chat, [*old, swipe, newer]) == 1
+    assert stored_texts(mira, chat) == [*(one["content"] for one in old[20:38]), "Swipe", "New"]
+    assert mira.import_messages(chat, [old[0] | {"time": time.time()}]) == 1
+    assert mira.import_messages(chat, old[1:2], restore=True) == 1
+
+
+@pytest.mark.parametrize("chat", ["jo/1", "tavern"])
+def test_a_repeated_import_leaves_a_restarted_chat_alone(mira, chat):
+    assert mira.import_messages(chat, records(201), user="jo", metadata={"title": "Line 0"}) == 201
+    mira.delete_conversation(chat)
+    assert mira.import_messages(chat, records(1, time=int(time.time()), content="Welcome"), user="jo") == 1
+    assert mira.import_messages(chat, records(201), user="jo", metadata={"title": "Line 0"}) == 0
+    (listed,) = mira.conversations(user="jo", prefix=chat)
+    assert (stored_texts(mira, chat), listed.metadata) == (["Welcome"], {})
+
+
+def test_a_repeated_import_of_a_group_chat_leaves_out_only_the_erased_user(api, mira):
+    old = [record | {"author": author} for record, author in zip(records(3), ["kai", "lea", "kai"], strict=True)]
+    mira.import_messages("guild", old[:2])
+    assert main(["documents", "erase", "--api", api, "lea"]) == 0
+    assert mira.import_messages("guild", old) == 1
+    assert stored_texts(mira, "guild") == ["Line 0", "Line 2"]
 
 
 def test_a_growing_chatgpt_tree_is_merged(api, mira, tmp_path):

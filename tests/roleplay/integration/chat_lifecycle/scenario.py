@@ -224,7 +224,7 @@ class Scenario:
             version = self.new_version()
             if author == chat.user and not chat.is_private:  # a member can edit only such IDs
                 version.id = f"{author}/{version.id}"
-            batch.append({"id": version.id, "author": author, "content": version.text, "time": 1e9 + next(self.numbers)})
+            batch.append({"id": version.id, "author": author, "content": version.text, "time": time.time()})
             chat.append(author, version)
         assert await self.owner(chat).import_messages(chat.name, batch[:2], user=chat.user) == 2
         assert await self.owner(chat).import_messages(chat.name, batch, user=chat.user) == 1
