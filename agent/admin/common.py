@@ -163,6 +163,8 @@ class CommonApi(AdminApi):
             status["exposures"] = exposed
         if agent.ineffective_settings:
             status["ineffective_settings"] = agent.ineffective_settings
+        if agent.refused_writes:
+            status["refused_writes"] = agent.refused_writes
         if agent.memory.high:
             status["memory_pressure"] = agent.memory.usage()
         defaults = {key: value for spec in agent.specs for key, value in spec.status.items()}

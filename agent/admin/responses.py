@@ -100,6 +100,7 @@ class Status(TypedDict):
     reload: ReloadStatus
     ineffective_settings: NotRequired[list[str]]
     exposures: NotRequired[list[str]]
+    refused_writes: NotRequired[list[str]]
     memory_pressure: NotRequired[MemoryUsage]
     plugins: dict[str, PluginHealth]
     services: dict[str, ServiceTotals]

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
 from agent.app.memory_defaults import plugin_cache_bytes, process_limit
+from agent.app.refused_writes import refused_writes
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.app.sidecar_auth import auth_plugins, declared_services, protect_application, services_of_application
@@ -185,6 +186,7 @@ class Agent(AgentContext):
             auth.declared_services = declared_services(settings, os.environ)
             auth.limit_token_cache(self.plugins.memo_budget.bytes_max)
         self.plugins.forget_results()
+        self.refused_writes = refused_writes(settings)
         self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)
         if self.ineffective_settings:
             self.log.error("settings match no request", problems=self.ineffective_settings)

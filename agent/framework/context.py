@@ -99,6 +99,7 @@ class AgentContext(ABC):
         counts = dict.fromkeys(RELOAD_RESULTS, 0)
         self.ineffective_settings: list[str] = []
         """A message for each setting that can match no request."""
+        self.refused_writes: list[str] = []
         self.reload: ReloadStatus = {"generation": 1, "result": "ok", "at": self.started_at, "problems": [], "counts": counts}
         self.tasks: list[asyncio.Task[None]] = []
         """Cancelled when the agent stops."""

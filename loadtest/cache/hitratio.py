@@ -31,10 +31,10 @@ from agent.tools.commands.simulate.reference_policies import make
 from loadtest.harness.builds import ROOT, build
 from loadtest.harness.data_sets import instructions
 
-POLICIES = ("adaptive", "s3fifo", "wtinylfu", "sieve", "lru", "arc", "lirs")
+POLICIES = ("adaptive", "s3fifo", "lru", "arc", "lirs")
 BELADY = "Belady"
 SIZED = ("adaptive", "s3fifo", "lru", "gdsf")
-TIMED = ("adaptive", "s3fifo", "wtinylfu", "lru")
+TIMED = ("adaptive", "s3fifo", "lru")
 TRACES = {
     "OLTP": ("arc-oltp.gz", 0, (250, 500, 1_000, 2_000, 5_000, 10_000, 15_000)),
     "P3, first 1.5 M": ("arc-p3.gz", 1_500_000, (2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000)),

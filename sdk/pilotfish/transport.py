@@ -240,7 +240,7 @@ class Transport:
                         raise _unknown(last) from last
                     raise last
                 unknown = unknown or (isinstance(body, dict) and body.get("applied") == "unknown") or isinstance(last, OutcomeUnknown)
-                if fails_fast and isinstance(body, dict) and body.get("lasting"):
+                if isinstance(body, dict) and (body.get("permanent") or (fails_fast and body.get("lasting"))):
                     raise _unknown(last) if unknown and call.method not in ("GET", "HEAD") else last
                 if last.code == "busy":
                     # Other errors ignore Retry-After: an election may finish sooner than the agent estimates.

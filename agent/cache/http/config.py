@@ -13,7 +13,7 @@ class CacheStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     size: Size = 64 * 1024 * 1024
     """Capacity in bytes, including Python's overhead."""
-    policy: Literal["adaptive", "s3fifo", "wtinylfu", "lru", "sieve"] = "adaptive"
+    policy: Literal["adaptive", "s3fifo", "lru"] = "adaptive"
     """Eviction policy (docs/guides/caching.md). ``adaptive`` tunes itself by sampling traffic, and considers size and fetch time."""
     object_bytes_max: Size = 8 * 1024 * 1024
     """Larger responses are forwarded without being cached."""

@@ -396,6 +396,8 @@ def _with_key(api: ObjectsApi, call: Call) -> RequestOptions:
 
 def _error(refused: Refused) -> ApiError:
     status_, applied = REFUSALS[refused.code]
+    if refused.is_permanent:
+        return ApiError(status_, refused.code, refused.detail, "no", permanent=True)
     more: dict[str, Any] = {}
     if refused.code == "compare_failed":
         more["current"] = versions.text(refused.current.version) if refused.current is not None and not refused.current.absent else None

@@ -65,7 +65,7 @@ class ReadTracker(Protocol):
 
 
 class VersionOracle(Protocol):
-    """Stores the highest acknowledged version of each linearizable key. All methods may raise Refused."""
+    """Stores the highest acknowledged version of each key that is linearizable or put conditionally. All methods may raise Refused."""
 
     async def floor(self, namespace: str, key: bytes) -> Version | None:
         """Return the minimum version that a read starting now may return, or None if no write was acknowledged."""
@@ -73,18 +73,19 @@ class VersionOracle(Protocol):
     async def raise_to(self, namespace: str, key: bytes, version: Version) -> None:
         """Raise the floor, so that no later read returns a lower version."""
 
-    async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version) -> bool:
-        """Compare and set the floor. Returns False, changing nothing, if it no longer equals `floor`."""
+    async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version, ttl_ms: int) -> bool:
+        """Compare and set the floor, for `ttl_ms` unless that is 0. Returns False, changing nothing, if it no longer equals `floor`."""
 
 
 class Refused(Exception):
-    """An object operation failed. `code` is an API error code (`api.py`)."""
+    """An object operation failed. `code` is an API error code (`api.py`). If it `is_permanent`, only another configuration helps."""
 
-    def __init__(self, code: str, detail: str, current: Record | None = None) -> None:
+    def __init__(self, code: str, detail: str, current: Record | None = None, *, is_permanent: bool = False) -> None:
         super().__init__(detail)
         self.code = code
         self.detail = detail
         self.current = current
+        self.is_permanent = is_permanent
 
 
 class ReadResult:

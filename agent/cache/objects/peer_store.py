@@ -1,30 +1,20 @@
-"""Serves this agent's L1 objects to its peers, stores the objects that they send, and decides their conditional puts."""
+"""Serves this agent's L1 objects to its peers, and stores the objects that they send."""
 
 from typing import Final
 
-import msgspec
-from cachetools import FIFOCache
-
 from agent.cache.http.hot import likely
 from agent.cache.objects.core import record as records
-from agent.cache.objects.core import version as versions
 from agent.cache.objects.core.item import Item
-from agent.cache.objects.core.record import Record, RecordError
-from agent.cache.objects.core.store import GONE, Namespace, name_of
+from agent.cache.objects.core.record import RecordError
+from agent.cache.objects.core.store import GONE, name_of
 from agent.cache.objects.interfaces import PEER, Refused
-from agent.cache.objects.peer_comparison import Comparison
 from agent.cache.objects.service import ObjectService
-from agent.cache.objects.writing import check
 from agent.cache.peers.core.hot_pages import HotPages
 from agent.cache.peers.core.interfaces import Outcome
-from agent.cache.peers.core.leases import BUSY, FOUND
-from agent.cache.peers.core.messages import INVALIDATED, NOTHING, STORED
-from agent.cache.redis.interfaces import ABSENT, Key
-from agent.core.clocks import hybrid
+from agent.cache.peers.core.leases import FOUND
 
 HITS_MIN: Final = 2
 SCANNED_MAX: Final = 4_096
-DECIDED_MAX: Final = 1_024
 FULL_SHARE: Final = 0.9
 """A handover fills the cache only this far, which leaves room for each record's overhead."""
 
@@ -35,8 +25,6 @@ class PeerObjectStore:
     def __init__(self, service: ObjectService) -> None:
         self._service = service
         self._pages = HotPages(self._hot_keys, self._read_fresh)
-        self._decided: FIFOCache[tuple[bytes, versions.Version], None] = FIFOCache(DECIDED_MAX)
-        """The latest conditional puts that succeeded. One may be repeated after another has replaced it."""
 
     def owner_key(self, key: bytes) -> bytes:
         return key
@@ -84,68 +72,19 @@ class PeerObjectStore:
         unstored = [namespace for namespace in service.store.namespaces.values() if not service.stores(namespace)]
         return [name_of(namespace.name, key) for namespace in unstored for key in namespace.items]
 
-    def decided_keys(self) -> list[bytes]:
-        namespaces = self._service.store.namespaces.values()
-        return [name_of(namespace.name, key) for namespace in namespaces for key, item in namespace.items.items() if item.is_decided]
-
-    def mark_decided(self, key: bytes) -> None:
-        if (item := self._item(key)) is not None:
-            item.is_decided = True
-
     def _item(self, key: bytes) -> Item | None:
         namespace_name, _, name = key.partition(b"\0")
         namespace = self._service.store.namespaces.get(namespace_name.decode("utf-8", "replace"))
         return namespace.items.get(name) if namespace is not None else None
 
-    def record_of(self, key: bytes) -> bytes | None:
+    def record_of(self, key: bytes, decided: bytes = b"") -> bytes | None:
+        if (proposed := self._service.conditional_puts.proposals.get((key, decided))) is not None:
+            return proposed
         item = self._item(key)
         if item is None or self._service.store.state(item, self._service.wall_s()) == GONE:
             return None
         may_be_invalidated = not item.fresh_until and not item.record.tombstone
         return None if may_be_invalidated else records.encode(item.record)
-
-    def compare_and_set(self, key: bytes, body: bytes, witnessed: list[bytes]) -> tuple[int, bytes]:
-        """Decide a `Comparison` as the key's owner, given its peers' records."""
-        namespace_name, _, name = key.partition(b"\0")
-        service, writer = self._service, self._service.writer
-        try:
-            comparison = msgspec.msgpack.decode(body, type=Comparison)
-            record = records.decode(comparison.record)
-            expect = versions.decode(comparison.expected)[0] if comparison.expected else ABSENT
-            namespace = service.open(namespace_name.decode())
-        except msgspec.DecodeError, ValueError, Refused:
-            return BUSY, b""
-        current = self._newest(namespace, name, [*witnessed, comparison.known] if comparison.known else witnessed)
-        if (key, record.version) in self._decided or (current is not None and current.version == record.version):
-            return STORED, comparison.record
-        try:
-            check(expect, current)
-        except Refused as refused:
-            return (NOTHING, b"") if refused.current is None else (FOUND, records.encode(refused.current))
-        seen = current.version if current is not None else writer.seen(namespace, name)
-        stamp = max(service.store.last_invalidation(namespace, name, record.tags), seen.newest if seen is not None else 0)
-        if record.version.newest <= stamp:
-            return INVALIDATED, hybrid.encode(stamp)
-        self._decided[key, record.version] = None
-        service.leases.invalidate(key)
-        writer.store_in_l1(namespace, name, record, [], [])
-        service.announce(Key(namespace.name, name), record)  # the writer may never get the response
-        return STORED, comparison.record
-
-    def _newest(self, namespace: Namespace, name: bytes, others: list[bytes]) -> Record | None:
-        """Return the newest valid record among this agent's and the others'. It is kept, so that reads agree with the decision."""
-        service, store = self._service, self._service.store
-        newest = own = service.writer.alive(namespace, name)
-        seen = service.writer.seen(namespace, name)
-        for record in map(service.writer.decoded, others):
-            if record is None or (seen is not None and record.version.rank < seen.rank):
-                continue
-            is_expired = service.wall_s() * 1000 >= record.stale_until_ms
-            if not (is_expired or store.replaced(namespace, name, record) or store.purged(namespace, record)):
-                newest, seen = record, record.version
-        if newest is not None and (own is None or own.version != newest.version):
-            self.take(name_of(namespace.name, name), records.encode(newest), 0.0)
-        return newest
 
     def on_wait_ended(self, name: bytes, outcome: Outcome) -> None:
         """Handle the end of a wait at the key's owner, which yields the object or a lease, and wake local waiters."""

@@ -11,6 +11,7 @@ from typing import Final
 from cachetools import FIFOCache
 
 from agent.cache.objects.core import record as records
+from agent.cache.objects.core import version as versions
 from agent.cache.objects.core.record import Record, RecordError
 from agent.cache.objects.core.store import Namespace, name_of
 from agent.cache.objects.core.version import Version
@@ -72,13 +73,13 @@ class PeerTier:
             return outcome.body
         return None
 
-    async def get_at_witnesses(self, key: Key) -> list[bytes] | None:
-        """Return the records of the peers that may hold the key, or None if one of them did not respond."""
-        return await self._client.lookup_at_witnesses(SPACE, name_of(*key))
+    async def find(self, key: Key, decided: Version | None, *, everywhere: bool) -> list[bytes] | None:
+        """Return the key's records at the peers near its owner or at all of them, or None if one did not respond."""
+        wanted = versions.encode(decided) if decided is not None else b""
+        return await self._client.find_records(SPACE, name_of(*key), wanted, everywhere=everywhere)
 
-    async def compare_at_owner(self, key: Key, comparison: bytes) -> Outcome:
-        """See `agent.cache.objects.peer_comparison`."""
-        return await self._client.compare_at_owner(SPACE, name_of(*key), comparison)
+    async def copy(self, key: Key, record: bytes) -> None:
+        await self._client.copy_record(SPACE, name_of(*key), record)
 
     async def get_many(self, keys: Sequence[Key]) -> list[bytes | None]:
         found: list[bytes | None] = []

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from agent.cache.eviction.wtinylfu import Sketch
 from agent.cache.objects.codec import Zstd
 from agent.cache.objects.core import record as records
 from agent.cache.objects.core.affinity import allows_copy
 from agent.cache.objects.core.guards import PendingRead, TrackingToken
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.record import Record, RecordError
+from agent.cache.objects.core.sketch import Sketch
 from agent.cache.objects.core.store import FRESH, GONE, Namespace, ObjectStore
 from agent.cache.objects.core.version import Version, covers
 from agent.cache.objects.interfaces import L1, L2, L3, MISS, PEER, STALE, ReadResult, ReadTracker

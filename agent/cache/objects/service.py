@@ -8,18 +8,17 @@ from time import time
 from typing import TYPE_CHECKING, Final
 
 from agent.cache.objects.codec import Zstd
+from agent.cache.objects.conditional_puts import ConditionalPuts
 from agent.cache.objects.core import record as records
-from agent.cache.objects.core.affinity import named_regions
 from agent.cache.objects.core.config import ObjectsConfig
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.leases import Leases
-from agent.cache.objects.core.policy import LOCAL, resolve
+from agent.cache.objects.core.policy import resolve
 from agent.cache.objects.core.store import FRESH, Namespace, ObjectStore, name_of
 from agent.cache.objects.core.version import Version, covers
 from agent.cache.objects.filling import Filler, FillRequest
 from agent.cache.objects.interfaces import (
     L1,
-    L3,
     MISS,
     Observer,
     Purged,
@@ -31,8 +30,7 @@ from agent.cache.objects.interfaces import (
     WriteResult,
     Written,
 )
-from agent.cache.objects.linearizable import LinearizableAccess
-from agent.cache.objects.peer_comparison import put_at_owner
+from agent.cache.objects.linearizable import LinearizableReads
 from agent.cache.objects.peers import PeerTier
 from agent.cache.objects.purges import Purges
 from agent.cache.objects.put_request import PutRequest
@@ -41,7 +39,7 @@ from agent.cache.objects.responses import HotListing, Objects, TierQueue
 from agent.cache.objects.stats import ObjectStats
 from agent.cache.objects.tier_selector import TierSelector
 from agent.cache.objects.write_behind import WriteBehindQueue
-from agent.cache.objects.writing import TOMBSTONE_MS, Writer, affinity_of
+from agent.cache.objects.writing import TOMBSTONE_MS, Writer
 from agent.cache.redis.interfaces import Key, Purge, Tier
 from agent.core.clocks.hybrid import mark_if_ahead, physical_ms
 from agent.runtime.shielding import shielded
@@ -55,52 +53,15 @@ OTHER: Final = "other"
 """The metric label of unconfigured namespaces."""
 SWEEP_S: Final = 0.1
 SWEEP_BUDGET: Final = 100
-NO_PEERS: Final = "the cluster's agents have no common place to decide a conditional put: configure tiers.l2 or cluster.peers"
-NO_L3: Final = (
-    "the linked regions have no common place to decide a conditional put: "
-    "give the object the affinity `local` or this region's name, or store it in a shared tiers.l3"
-)
-JOIN_POLL_S: Final = 0.05
-JOIN_POLLS_MAX: Final = 40
-
-
-class Arbiter:
-    """Refuses a conditional put if the agents that can write its key have no common place to decide it.
-
-    Without a cluster, the agent knows of no other writer.
-    """
-
-    def __init__(self, region: str) -> None:
-        self._region = region
-        self.has_members: Callable[[], bool] = lambda: False
-        """Returns whether the cluster has another member that did not leave."""
-        self.has_joined: Callable[[], bool] = lambda: True
-        """Returns whether the agent has had the chance to learn of other members and regions."""
-        self.has_regions: Callable[[], bool] = lambda: False
-        """Returns whether objects are coherent with a linked region."""
-
-    async def wait_for_join(self, places: list[str]) -> None:
-        """An agent that has just started would take itself for the only writer. With an L3, that does not matter."""
-        for _ in range(JOIN_POLLS_MAX):
-            if L3 in places or self.has_joined():
-                return
-            await asyncio.sleep(JOIN_POLL_S)
-
-    def require_one_place(self, places: list[str], affinity: str) -> None:
-        """`places` names the namespace's tiers and peers. Raises Refused."""
-        if not places and self.has_members():
-            raise Refused("tier_unavailable", NO_PEERS)
-        is_decided_here = affinity == LOCAL or named_regions(affinity) == [self._region]
-        if L3 not in places and not is_decided_here and self.has_regions():
-            raise Refused("tier_unavailable", NO_L3)
 
 
 class ObjectService:
     """The object cache. `tiers` is ordered nearest first. All methods run on the event loop.
 
     A read first tries `peek`, which uses only L1. On a miss, concurrent reads of a key share one `flight` through the `Reader`. The
-    `Filler` grants leases to load a missing value and stores it, and the `Writer` handles puts and deletes. Linearizable
-    namespaces go through `LinearizableAccess`. `Purges` follows the tiers' logs, and `Coherence` installs the other invalidation hooks.
+    `Filler` grants leases to load a missing value and stores it, and the `Writer` handles puts and deletes, after
+    `ConditionalPuts` if they have a condition. Linearizable namespaces are read through `LinearizableReads`.
+    `Purges` follows the tiers' logs, and `Coherence` installs the other invalidation hooks.
     """
 
     def __init__(
@@ -121,7 +82,6 @@ class ObjectService:
         self.stats = ObjectStats()
         self.store = ObjectStore(config.size, config.policy)
         self.leases = Leases()
-        self.arbiter = Arbiter(region)
         codec = self.codec = Zstd(config.value_bytes_max)
         self.purges = Purges(self.store, tiers, self.stores, config.coherence.horizon, wall_s)
         self.queues = {
@@ -142,7 +102,8 @@ class ObjectService:
         self.writer = Writer(self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s)
         self.filler = Filler(self.reader, self.writer, self._peek, self.flight, config.waiters_max)
         self.writer.on_stored = self.filler.on_stored
-        self._linearizable = LinearizableAccess(self.store, self.writer, self.flight, wall_s)
+        self.conditional_puts = ConditionalPuts(self.writer, region, wall_s)
+        self._linearizable = LinearizableReads(self.store, self.flight, wall_s)
         self.writer.newest = self.reader.newest
         self.reader.waiting = self._waiting
         self.store.on_evicted = self.reader.demoted
@@ -351,18 +312,10 @@ class ObjectService:
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         """Raises Refused."""
-        uses_oracle = namespace.policy.coherence == "linearizable" and not self.stores(namespace)
-        oracle = self.version_oracle if uses_oracle else None
-        if oracle is None and put_request.expect is not None:
-            places = [tier.name for tier in self.tiers(namespace)]
-            await self.arbiter.wait_for_join(places)
-            self.arbiter.require_one_place(places, affinity_of(namespace, put_request))
-        if oracle is not None and put_request.expect is not None:
-            outcome = await self._linearizable.compare_and_set(namespace, key, put_request, oracle)
+        if put_request.expect is not None:
+            outcome = await self.conditional_puts.put(namespace, key, put_request)
         elif put_request.token:
             outcome = await self.filler.put(namespace, key, put_request)
-        elif put_request.expect is not None and self.peers is not None and not self.stores(namespace):
-            outcome = await put_at_owner(self.writer, self.peers, namespace, key, put_request)
         else:
             outcome = await self.writer.put(namespace, key, put_request)
         self._wrote(namespace, put_request)
@@ -376,7 +329,8 @@ class ObjectService:
 
     def put_now(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult | None:
         """A synchronous `put`. Returns None if the write needs to wait. Raises Refused."""
-        if namespace.policy.write == "aside" or put_request.token or not self.writer.is_l1_only(namespace):
+        is_plain = not put_request.token and put_request.expect is None
+        if not is_plain or namespace.policy.write == "aside" or not self.writer.is_l1_only(namespace):
             return None
         return self._put_in_l1(namespace, key, put_request)
 
@@ -455,11 +409,9 @@ class ObjectService:
         return records.encode(item.record) if item is not None else None
 
     def _flushed(self, key: Key, data: bytes) -> None:
-        self.announce(key, records.decode(data))
-
-    def announce(self, key: Key, record: records.Record) -> None:
         """Announce a write for which no request of this agent waits."""
         if self.writer.on_written is not None and key.namespace in self.store.namespaces:
+            record = records.decode(data)
             waiting = self.writer.on_written(Write(*key, record.version, record.affinity))
             if waiting is not None:
                 self._publishing.add(asyncio.ensure_future(waiting))

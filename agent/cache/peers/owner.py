@@ -8,13 +8,13 @@ from typing import Final, Protocol
 from agent.cache.peers.core.interfaces import Outcome
 from agent.cache.peers.core.leases import FOUND, LEASED, NOT_OWNER, OVER, WAIT, FillLeases, Verdict
 from agent.cache.peers.core.messages import (
-    COMPARISON_KINDS,
     FILL,
     HOTTEST,
     INVALIDATED,
     LOOKUP,
     NOTHING,
     OFFER,
+    RECORD_KINDS,
     STORED,
     PeerRequest,
     PeerResponse,
@@ -81,7 +81,7 @@ class KeyOwner:
     def serve(self, peer: str, request: PeerRequest, reply: Reply) -> None:
         """Handle a peer's request. A FILL may be answered later."""
         space = self._spaces.get(request.space)
-        if space is None or request.kind in COMPARISON_KINDS:
+        if space is None or request.kind in RECORD_KINDS:
             self._send(reply, NOT_OWNER)
         elif request.kind == FILL:
             self._fill(space, peer, request, reply)

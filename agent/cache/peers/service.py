@@ -3,23 +3,21 @@
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from agent.cache.peers.channel import Channel, PeerRequestError
-from agent.cache.peers.comparisons import ComparingSpace, Comparisons
-from agent.cache.peers.core.electorate import Roster
 from agent.cache.peers.core.interfaces import NO_PEERS, NO_RESPONSE, Outcome
 from agent.cache.peers.core.leases import FOUND, LEASED, NOT_OWNER, PASS, WAIT
 from agent.cache.peers.core.messages import (
     BODY_BYTES_MAX,
-    COMPARE,
-    COMPARISON_KINDS,
     FILL,
     HOTTEST,
     LOOKUP,
     OFFER,
     OUTCOMES,
+    RECORD_KINDS,
     RELEASE,
     STORED,
     PeerRequest,
@@ -29,6 +27,7 @@ from agent.cache.peers.core.messages import (
 )
 from agent.cache.peers.core.ring import Ring
 from agent.cache.peers.owner import CacheSpace, KeyOwner, Reply
+from agent.cache.peers.records import Records, RecordSpace
 from agent.cluster.gossip.facts import CacheSharing, encode
 from agent.core.histogram import Histogram
 from agent.core.host_port import Place
@@ -45,8 +44,6 @@ RINGS_MAX: Final = 64
 """Cached hash rings, one per member set. Sets differ because agents share different services."""
 TASKS_MAX: Final = 4_096
 """In-flight background messages to owners. Dropping one delays other agents by at most the lease duration."""
-COMPARE_TIMEOUTS: Final = 3
-"""An owner waits for its witnesses twice before it responds."""
 BOUNDS_S: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 
 
@@ -108,7 +105,7 @@ class PeerCache:
         self._members: dict[str, frozenset[str]] = {}
         """The agents in this region, including this one, that share each namespace."""
         self._rings: dict[frozenset[str], Ring] = {}
-        self._comparisons: dict[str, Comparisons] = {}
+        self._records: dict[str, Records] = {}
         self._seen = -1
         self._withdrawn = False
         self._tasks = TaskSet()
@@ -138,16 +135,14 @@ class PeerCache:
             self._refresh_members()
 
     async def hand_over(self) -> bool:
-        """After `withdraw`, send the records that conditional writes depend on to their owners. Returns whether they took them."""
-        return all([await each.handover.drain() for each in list(self._comparisons.values())])
+        """After `withdraw`, send the records that only agents store to their owners. Returns whether they took them."""
+        return all([await records.hand_over() for records in list(self._records.values())])
 
     async def stop(self) -> None:
         if self._watching is not None:
             self._watching.cancel()
             await asyncio.gather(self._watching, return_exceptions=True)
         self.key_owner.stop()
-        for comparisons in self._comparisons.values():
-            comparisons.handover.stop()
         await self._tasks.stop()
         await self.channel.stop()
 
@@ -167,9 +162,9 @@ class PeerCache:
         host, port = self._own_place(self.channel.transport.place[1])
         names = () if self._withdrawn else tuple(sorted(self.spaces)[:64])
         for name, space in self.spaces.items():
-            if isinstance(space, ComparingSpace) and name not in self._comparisons:
-                self._comparisons[name] = Comparisons(name, space, self._node, self._ring_of, self._refresh_members, self._request)
-        self._node.publisher.publish_cache_sharing(encode(CacheSharing(host, port, names, tuple(self._comparisons))))
+            if isinstance(space, RecordSpace) and name not in self._records:
+                self._records[name] = Records(self.name, name, space, partial(self._latest_ring, name), self._request)
+        self._node.publisher.publish_cache_sharing(encode(CacheSharing(host, port, names, tuple(self._records))))
 
     async def _watch(self) -> None:
         while True:
@@ -184,7 +179,8 @@ class PeerCache:
         region = self._node.region
         places: dict[str, Place] = {}
         members: dict[str, set[str]] = {space: set() if self._withdrawn else {self.name} for space in self.spaces}
-        comparing = {space: {self.name} for space in self._comparisons}
+        for records in self._records.values():
+            records.draining.clear()
         for name, profile in peers.live.items():
             shares = peers.facts(name).get("shares")
             if isinstance(shares, CacheSharing) and profile.region == region:
@@ -192,8 +188,8 @@ class PeerCache:
                 for space in shares.spaces:
                     if space in members:
                         members[space].add(name)
-                for space in comparing.keys() & shares.compares:
-                    comparing[space].add(name)
+                for space in (self._records.keys() & shares.compares).difference(shares.spaces):
+                    self._records[space].draining.add(name)
         self.places = places
         self.channel.know(places)
         found = {space: frozenset(names) for space, names in members.items()}
@@ -202,14 +198,15 @@ class PeerCache:
             wanted = set(found.values())
             self._rings = {names: ring for names, ring in self._rings.items() if names in wanted}
             self.key_owner.moved()
-        for space, names in comparing.items():
-            sharing = found.get(space, frozenset())
-            self._comparisons[space].update(Roster(sharing & names, frozenset(names - sharing), sharing - names))
 
     def ring(self, space: str) -> Ring | None:
         """Return a namespace's hash ring, or None if this agent does not share it."""
         names = self._members.get(space)
         return None if names is None else self._ring_of(names)
+
+    def _latest_ring(self, space: str) -> Ring:
+        self._refresh_members()
+        return self._ring_of(self._members.get(space, frozenset()))
 
     def _ring_of(self, names: frozenset[str]) -> Ring:
         ring = self._rings.get(names)
@@ -237,18 +234,11 @@ class PeerCache:
     # -- requests
 
     def _serve(self, peer: str, request: PeerRequest, reply: Reply) -> None:
-        comparisons = self._comparisons.get(request.space) if request.kind in COMPARISON_KINDS else None
-        if comparisons is None:
+        records = self._records.get(request.space) if request.kind in RECORD_KINDS else None
+        if records is None:
             self.key_owner.serve(peer, request, reply)
-        elif request.kind != COMPARE:
-            self.key_owner.respond(reply, comparisons.serve(request))
-        elif len(self._tasks) >= TASKS_MAX:
-            self.key_owner.respond(reply, Outcome(NOT_OWNER))
         else:
-            self._tasks.start(self._decide(comparisons, request, reply))
-
-    async def _decide(self, comparisons: Comparisons, request: PeerRequest, reply: Reply) -> None:
-        self.key_owner.respond(reply, await comparisons.decide(request.key, request.body))
+            self.key_owner.respond(reply, records.serve(request))
 
     async def fill(self, space: str, key: bytes, wait_s: float) -> Outcome:
         """Get the value or a fill lease from the key's owner, waiting while another agent loads it.
@@ -311,15 +301,13 @@ class PeerCache:
             return Outcome(NO_PEERS)
         return await self.lookup(owner, space, key)
 
-    async def lookup_at_witnesses(self, space: str, key: bytes) -> list[bytes] | None:
-        """Return the key's records from the peers that may hold it, or None if one of them did not respond."""
-        comparisons = self._comparisons.get(space)
-        return None if comparisons is None else await comparisons.records(key)
+    async def find_records(self, space: str, key: bytes, decided: bytes, *, everywhere: bool) -> list[bytes] | None:
+        """See `Records.find`. Returns None also until this agent knows the members."""
+        records = self._records.get(space)
+        return await records.find(key, decided, everywhere=everywhere) if records is not None and self._node.has_joined() else None
 
-    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
-        """Let the key's owner decide a conditional write. Never raises."""
-        comparisons = self._comparisons.get(space)
-        return Outcome(NOT_OWNER) if comparisons is None else await comparisons.compare(key, body)
+    async def copy_record(self, space: str, key: bytes, record: bytes) -> None:
+        await self._records[space].copy(key, record)
 
     async def lookup(self, peer: str, space: str, key: bytes) -> Outcome:
         """Look up a key at a specific peer. Never raises."""
@@ -382,7 +370,7 @@ class PeerCache:
 
     async def _request(self, peer: str, request: PeerRequest) -> Outcome:
         """Send a request for which no read waits. Never raises."""
-        timeout_s = max(self.config.timeout, 1.0) * (COMPARE_TIMEOUTS if request.kind == COMPARE else 1)
+        timeout_s = max(self.config.timeout, 1.0)
         began = time.monotonic()
         try:
             response = await self.channel.request(peer, request, timeout_s)

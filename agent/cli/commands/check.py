@@ -52,6 +52,7 @@ def _check_file(path: Path) -> int:
         return 2
     from agent.app.access_warnings import access_warnings
     from agent.app.ineffective import ineffective_settings
+    from agent.app.refused_writes import refused_writes
     from agent.proxy.plugins.loader import PluginError, build_plugin
 
     for warning in loaded.warnings:
@@ -69,7 +70,7 @@ def _check_file(path: Path) -> int:
         print(f"{path}: {message}", file=sys.stderr)
     if problems:
         return 2
-    for message in access_warnings(settings, plugins):
+    for message in access_warnings(settings, plugins) + refused_writes(settings):
         print(f"{path}: warning: {message}", file=sys.stderr)
     print(f"{path}: good; {len(settings.services)} service(s), egress {settings.listen.egress}, admin {settings.listen.admin}")
     return 0

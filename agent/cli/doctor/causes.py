@@ -86,6 +86,11 @@ def _exposures(status: AgentStatus) -> Iterator[Finding]:
         yield warning(exposure, "see the manual's access control guide")
 
 
+def _refused_writes(status: AgentStatus) -> Iterator[Finding]:
+    for cause in status.get("refused_writes", ()):
+        yield warning(cause, "writes without a condition are not affected")
+
+
 def identity_problems(status: AgentStatus) -> Iterator[Finding]:
     identity = status["identity"]
     if identity and identity["renewal_error"]:
@@ -296,6 +301,7 @@ RULES: Final[tuple[Rule, ...]] = (
     _on_status(dependencies.documents),
     _on_status(dependencies.shards),
     _on_status(_exposures),
+    _on_status(_refused_writes),
     _on_status(identity_problems),
     _memory,
     _machine,

@@ -234,7 +234,7 @@ class CacheSharing(Struct, frozen=True, array_like=True):
     port: Annotated[int, Meta(ge=1, le=65535)]
     spaces: Annotated[tuple[Annotated[str, Meta(max_length=160)], ...], Meta(max_length=64)] = ()
     compares: Annotated[tuple[Annotated[str, Meta(max_length=160)], ...], Meta(max_length=64)] = ()
-    """The namespaces in whose conditional writes it takes part, also while it drains and `spaces` is empty."""
+    """The namespaces whose records conditional writes must look for at it, also while it drains and `spaces` is empty."""
 
 
 class CoordinatorEndpoint(Struct, frozen=True, array_like=True):

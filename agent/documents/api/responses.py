@@ -60,6 +60,7 @@ class DocumentError(TypedDict):
     detail: str
     applied: NotRequired[str]
     lasting: NotRequired[bool]
+    permanent: NotRequired[bool]
 
 
 class SubjectExport(Page):

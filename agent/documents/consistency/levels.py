@@ -19,7 +19,7 @@ from agent.documents.config import LEVELS, Level
 from agent.documents.consistency.claims import Claim, Claims
 from agent.documents.consistency.durability import Durability
 from agent.documents.consistency.fences import REVOKED, FenceGuard, Fences
-from agent.documents.consistency.registers import LastingOutage, LevelUnavailable, Registers, Takeover, within
+from agent.documents.consistency.registers import LastingOutage, LevelUnavailable, NotConfigured, Registers, Takeover, within
 from agent.documents.engine.jobs import State
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey, public
@@ -188,6 +188,8 @@ class Consistency:
                 self._failed_at[level] = self._loop.time()
                 reason = f"consistency level {level} cannot be met: {error}"
                 details = {"lasting": True} if isinstance(error, LastingOutage) else {}
+                if isinstance(error, NotConfigured):
+                    details["permanent"] = True
                 continue
             finally:
                 if probe:
@@ -463,7 +465,7 @@ class Consistency:
     def _registers_for(self, collection: str) -> Registers:
         service = self._service
         if self._registers is None:
-            raise LastingOutage("it needs `consensus` in the agent's configuration")
+            raise NotConfigured("it needs `consensus` in the agent's configuration")
         assert service.network is not None
         is_confined = set(service.config.policy(collection).regions) == {service.region}
         if self._takeover is not None and not is_confined and self._takeover.has_begun():
@@ -475,7 +477,7 @@ class Consistency:
         if any(service.config.allows(collection, region) for region in others):
             if self._takeover is not None:
                 raise LevelUnavailable("the regions have not formed a global group yet (see `pilotfish consensus regions`)")
-            raise LastingOutage("across regions it needs `consensus.hierarchy` in the agent's configuration")
+            raise NotConfigured("across regions it needs `consensus.hierarchy` in the agent's configuration")
         return self._registers
 
 

@@ -10,7 +10,11 @@ class LevelUnavailable(Exception):
 
 
 class LastingOutage(LevelUnavailable):
-    """The cause is in the configuration, or has outlasted an ordinary failover, so waiting for the level is unlikely to help."""
+    """The cause has outlasted an ordinary failover, so waiting for the level is unlikely to help."""
+
+
+class NotConfigured(LastingOutage):
+    """The cause is in the configuration, so waiting cannot help."""
 
 
 class Registers(Protocol):

@@ -82,9 +82,9 @@ def start_coherence(agent: AgentContext, config: ObjectsConfig, service: ObjectS
     if node is not None:
         coherence.is_alone = lambda: not node.peers.live
         coherence.is_linked = lambda: bool(node.regions.names)
-        service.arbiter.has_members = lambda: bool(node.peers.live) or any(map(node.has_failed, node.since))
-        service.arbiter.has_joined = partial(_knows_regions, node)
-        service.arbiter.has_regions = lambda: config.coherence.regions and _has_regions(node)
+        service.conditional_puts.has_members = lambda: bool(node.peers.live) or any(map(node.has_failed, node.since))
+        service.conditional_puts.has_joined = partial(_knows_regions, node)
+        service.conditional_puts.has_regions = lambda: config.coherence.regions and _has_regions(node)
         node.on_region_missed = coherence.on_region_missed
     if mesh is not None:
         mesh.on_objects = coherence.on_gossip

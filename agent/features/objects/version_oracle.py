@@ -1,4 +1,4 @@
-"""Keeps each linearizable object's latest acknowledged version (its floor) in the replicated key-value store."""
+"""Keeps an object's latest acknowledged version (its floor) in the replicated key-value store."""
 
 import asyncio
 import json
@@ -53,15 +53,15 @@ class ConsensusOracle:
                 return
         raise Refused("consensus_unavailable", f"the version was superseded {RAISES_MAX} times; the outcome is unknown")
 
-    async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version) -> bool:
+    async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version, ttl_ms: int) -> bool:
         name = _name(namespace, key)
         known = self._known.pop(name, None) or await self._read(name)
-        return known.version == floor and await self._put(name, known, version)
+        return known.version == floor and await self._put(name, known, version, ttl_ms)
 
-    async def _put(self, name: bytes, known: VersionFloor, version: Version) -> bool:
+    async def _put(self, name: bytes, known: VersionFloor, version: Version, ttl_ms: int = 0) -> bool:
         """Compare-and-set against `known`. Return False if the entry has changed. Raises Refused."""
         check = Check(MOD_REVISION, number=known.revision)
-        outcome = await self._write(Put(name, v.text(version).encode(), checks=(check,)))
+        outcome = await self._write(Put(name, v.text(version).encode(), ttl_ms=ttl_ms, checks=(check,)))
         if outcome.error == "compare_failed":
             self._remember(name, _floor_from_item(outcome.value))
         elif outcome.error:

@@ -52,7 +52,7 @@ _TIERS.gauge("pilotfish_remote_cache_writes_queued", "Response writes queued for
 _PURGES.gauge("pilotfish_remote_cache_purges_queued", "Purges not yet written to every tier", len)
 _PEERS.counter(
     "pilotfish_peer_cache_requests",
-    "Peer cache requests by outcome and kind: look, fill, offer, release, hottest, compare, witness, copy",
+    "Peer cache requests by outcome and kind: look, fill, offer, release, hottest, witness, copy",
     lambda peers: [((_kind_name(kind), outcome), count) for (kind, outcome), count in sorted(peers.stats.requests.items())],
     by=("kind", "outcome"),
 )

@@ -212,7 +212,7 @@ export class Transport {
       if (!(outcome instanceof SidecarError) && (error.code === "busy" || error.status === 429)) {
         wait += Number(outcome.header("retry-after")) || 0;
       }
-      const givesUp = failFast !== undefined && error.fields.lasting === true;
+      const givesUp = error.fields.permanent === true || (failFast !== undefined && error.fields.lasting === true);
       const isLast = end - now() <= wait;
       if (mayBeApplied && (givesUp || isLast || call.idempotent === false)) throw unknown();
       if (givesUp) throw error;

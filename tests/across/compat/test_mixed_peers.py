@@ -19,7 +19,7 @@ class MixedFleet(PeerFleet):
         return self.agents[name].start()
 
 
-def test_upgraded_agents_decide_conditional_puts_beside_older_ones(release):
+def test_claims_keep_one_winner_through_an_upgrade(release):
     before, during = ([f"rows/{prefix}-{number}" for number in range(20)] for prefix in ("before", "during"))
     fleet = MixedFleet("old")
     fleet.build = release
@@ -29,9 +29,11 @@ def test_upgraded_agents_decide_conditional_puts_beside_older_ones(release):
         for name in "ab":
             fleet.start(name)
         fleet.wait_for("old", "a", "b")
+        fleet.wait_for_voters("old", "a", "b", by="a")
         assert fleet.decided("a", before) == {412}
         assert fleet.decided("a", during) == {200}
         assert fleet.decided("b", during) == {412}
+        assert fleet.claim("old", during) == {503}
         wait_until(lambda: all(fleet.client.get(fleet.url("old", target)).text == "a" for target in during), "the older agent's reads")
         assert fleet.agents["old"].stop() == 0
         assert fleet.decided("b", before + during) == {412}

@@ -6,8 +6,8 @@ from uuid import uuid4
 import httpx
 
 from tests.harness.agent import AgentProcess
-from tests.harness.cluster.mesh import Mesh
 from tests.harness.cluster.serf import PORT
+from tests.harness.consensus.group import Group
 from tests.harness.consensus.partitioned_group import API_PORT, PartitionedGroup
 from tests.harness.net.addresses import loopback_address
 from tests.harness.wait import wait_until
@@ -17,7 +17,9 @@ ABSENT = {"If-None-Match": "*"}
 OBJECTS = {"default": {"ttl": "1h"}, "namespaces": {"assets": {"data_type": "static"}}}
 
 
-class PeerFleet(Mesh):
+class PeerFleet(Group):
+    """`names` found the consensus group, and later agents join it."""
+
     def __init__(self, *names: str) -> None:
         super().__init__(*names, each=lambda name: {"preset": None, "peers": {"bind": f"{self.hosts[name]}:{PEERS_PORT}"}}, objects=OBJECTS)
         self.client = httpx.Client(trust_env=False, timeout=60, limits=httpx.Limits(max_keepalive_connections=0))
@@ -29,7 +31,7 @@ class PeerFleet(Mesh):
         if name not in self.hosts:
             self.hosts[name] = loopback_address()
         self.seeds = [f"{self.hosts[each]}:{PORT}" for each in seeds or (*self.agents, name)]
-        return self.start_with(name, {"api": {"listen": f"{self.hosts[name]}:{API_PORT}"}})
+        return self.start_with(name, {"consensus": self.section(name), "api": {"listen": f"{self.hosts[name]}:{API_PORT}"}})
 
     def wait_for(self, *names: str) -> None:
         """Wait until each of these agents shares objects with as many members as they are."""

@@ -110,6 +110,9 @@ class Peers(Site):
         for _ in range(3):
             self.add_agent("eu")
 
+    def configure(self, config: dict[str, Any], host: str, *, is_first: bool) -> None:
+        config["consensus"] = {"bind": f"{host}:0", "bootstrap": ["eu-1", "eu-2", "eu-3"], "memory": True}
+
 
 class Regions(Site):
     """`us` is beside L3, and its L2 has Sentinels. `eu` reaches L3 over `far_link`, and its L2 over `near_link`."""

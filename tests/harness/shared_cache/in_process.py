@@ -6,8 +6,6 @@ from collections.abc import Awaitable
 from types import SimpleNamespace
 from typing import Any
 
-from agent.cache.peers.core.leases import FOUND
-from agent.cache.peers.core.messages import STORED
 from agent.cache.peers.service import PeerCache
 from agent.cluster.config import ClusterPeers
 from agent.cluster.gossip.facts import CacheSharing, decode
@@ -43,18 +41,8 @@ class MemorySpace:
         return page, keys[2] if len(keys) > 2 else b""
 
 
-class RegisterSpace(MemorySpace):
-    """A key space whose conditional writes create a key that no agent has."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.decided: set[bytes] = set()
-
-    def decided_keys(self) -> list[bytes]:
-        return list(self.decided)
-
-    def mark_decided(self, key: bytes) -> None:
-        self.decided.add(key)
+class RecordSpace(MemorySpace):
+    """A key space that only agents store."""
 
     def is_full_for(self, key: bytes, body: bytes) -> bool:
         return False
@@ -62,12 +50,8 @@ class RegisterSpace(MemorySpace):
     def record_keys(self) -> list[bytes]:
         return list(self.things)
 
-    def record_of(self, key: bytes) -> bytes | None:
+    def record_of(self, key: bytes, decided: bytes = b"") -> bytes | None:
         return self.things.get(key)
-
-    def compare_and_set(self, key: bytes, body: bytes, witnessed: list[bytes]) -> tuple[int, bytes]:
-        current = self.things.setdefault(key, witnessed[0] if witnessed else body)
-        return STORED if current == body else FOUND, current
 
 
 class Gossip:
@@ -76,7 +60,6 @@ class Gossip:
     def __init__(self) -> None:
         self.said: dict[str, tuple[str, CacheSharing]] = {}
         self.version = 0
-        self.failed: set[str] = set()
 
     def node(self, name: str, region: str, keys: tuple[bytes, ...]) -> Any:
         gossip = self
@@ -108,7 +91,6 @@ class Gossip:
             log=Logger("error"),
             peers=Peers(),
             has_joined=lambda: True,
-            has_failed=gossip.failed.__contains__,
             publisher=SimpleNamespace(publish_cache_sharing=tell),
         )
 

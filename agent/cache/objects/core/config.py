@@ -100,7 +100,7 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
     size: Size = 64 * 1024 * 1024
     """In-memory (L1) capacity in bytes, including Python's overhead."""
-    policy: Literal["adaptive", "s3fifo", "wtinylfu", "lru", "sieve"] = "adaptive"
+    policy: Literal["adaptive", "s3fifo", "lru"] = "adaptive"
     """Eviction policy (docs/guides/caching.md). ``adaptive`` also considers load time."""
     coherence: CoherenceConfig = CoherenceConfig()
     value_bytes_max: Size = 1024 * 1024

@@ -32,7 +32,6 @@ class Item(Node):
         "fresh_until",
         "head",
         "hits",
-        "is_decided",
         "key",
         "layer",
         "namespace",
@@ -64,8 +63,6 @@ class Item(Node):
         self.layer = layer
         """The layer it was read from, or empty for a local write."""
         self.hits = 0
-        self.is_decided = False
-        """Whether peers have decided a conditional put of its key, so that several of them must keep it."""
         self.head = b""
         """Memoized constant response headers."""
 

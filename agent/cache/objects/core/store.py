@@ -147,7 +147,6 @@ class ObjectStore:
             if old.record.version.rank > item.record.version.rank:
                 return False
             item.hits = old.hits
-            item.is_decided = old.is_decided
             self.remove(old)
         item.cost = eviction_cost(item)
         item.size = cost_bytes(item)

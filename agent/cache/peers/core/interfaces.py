@@ -8,8 +8,6 @@ NO_PEERS: Final = 100
 """A client-side outcome: there are no peers. `agent.cache.peers.core.leases` defines the owner's outcomes."""
 NO_RESPONSE: Final = 101
 """A client-side outcome: no peer responded."""
-NO_MAJORITY: Final = 102
-"""A client-side outcome: too many peers have failed to decide a conditional write."""
 
 
 class Outcome(Struct, frozen=True, gc=False):
@@ -42,11 +40,11 @@ class PeerCacheClient(Protocol):
     async def lookup_at_owner(self, space: str, key: bytes) -> Outcome:
         """Look up the key at its owner. Any outcome other than FOUND is a miss."""
 
-    async def lookup_at_witnesses(self, space: str, key: bytes) -> list[bytes] | None:
-        """Return the key's records from the peers that may hold it, or None if one of them did not respond."""
+    async def find_records(self, space: str, key: bytes, decided: bytes, *, everywhere: bool) -> list[bytes] | None:
+        """Return the key's records at the peers near its owner or at all of them, or None if one did not respond."""
 
-    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
-        """Let the key's owner decide a conditional write. No other member stands in for it."""
+    async def copy_record(self, space: str, key: bytes, record: bytes) -> None:
+        """Copy a conditional write to the key's owner and its successors."""
 
     def offer(self, outcome: Outcome, space: str, key: bytes, body: bytes) -> None:
         """Complete a lease with the loaded value."""

@@ -23,12 +23,12 @@ RELEASE: Final = 3
 HOTTEST: Final = 4
 """List the most requested entries. The key is the pagination cursor."""
 COMPARE: Final = 5
-"""Store a value at its owner if a condition holds. The space defines the bodies and the outcomes."""
+"""Only 0.9 sends this request for a conditional write, and it is refused."""
 WITNESS: Final = 6
-"""Look up a key's last write. A token other than 0 is the digest of the key's group, which the recipient must confirm."""
+"""Look up a key's last write. The body names the last conditional write, whose writer may not have stored it yet."""
 COPY: Final = 7
 """Store a page of records. The token `DECIDED` marks those of conditional writes."""
-COMPARISON_KINDS: Final = (COMPARE, WITNESS, COPY)
+RECORD_KINDS: Final = (COMPARE, WITNESS, COPY)
 KINDS: Final = ("look", "fill", "offer", "release", "hottest", "compare", "witness", "copy")
 DECIDED: Final = 1
 

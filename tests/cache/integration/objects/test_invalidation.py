@@ -222,13 +222,9 @@ def test_the_campaign_finds_each_undone_rule(bug, tmp_path, monkeypatch):
     assert any(symptom in problem for seed in (1, 2, 3) for problem in problems(deployment, seed, [fault], environ))
 
 
-EACH_PEER_COMPARES = """
-import agent.cache.objects.service as service
-service.put_at_owner = lambda writer, peers, *put: writer.put(*put)
-"""
-EACH_REGION_COMPARES = """
-from agent.cache.objects.service import Arbiter
-Arbiter.require_one_place = lambda self, places, affinity: None
+EACH_AGENT_COMPARES = """
+from agent.cache.objects.conditional_puts import ConditionalPuts
+ConditionalPuts.put = lambda self, *put: self._writer.put(*put)
 """
 A_RULE_COVERS_EVERY_STATUS = """
 import agent.cache.http.freshness as freshness
@@ -239,8 +235,8 @@ import agent.proxy.remote_cache.spaces as spaces
 spaces._qualifier = lambda: ""
 """
 EVENT_BUGS = {
-    "conditional puts with peers": (Peers, conditional_puts, EACH_PEER_COMPARES, "writers won"),
-    "conditional puts with Redis": (RegionsWithoutL3, conditional_puts, EACH_REGION_COMPARES, "writers won"),
+    "conditional puts with peers": (Peers, conditional_puts, EACH_AGENT_COMPARES, "writers won"),
+    "conditional puts with Redis": (RegionsWithoutL3, conditional_puts, EACH_AGENT_COMPARES, "writers won"),
     "stored errors": (Peers, errors_under_a_lifetime_rule, A_RULE_COVERS_EVERY_STATUS, "after the origin recovered"),
     "namespaces": (RegionsWithoutL3, other_namespace, NAMESPACES_SHARE_A_KEY_SPACE, "other namespace"),
     "shared streams": (Peers, open_streams, CREDENTIALS_ARE_IGNORED, "stream of"),

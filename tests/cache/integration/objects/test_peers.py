@@ -5,6 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
+from pilotfish import Sidecar
+from pilotfish.errors import Unavailable
 from tests.harness.cluster.mesh import Mesh
 from tests.harness.faults.injection import paused
 from tests.harness.objects.agents import ObjectAgent
@@ -108,11 +110,14 @@ def test_a_gateway_that_has_just_restarted_refuses_a_claim_that_other_regions_co
             assert decided_claim(restarted, "rows/own?affinity=local") == 200
 
 
-def test_members_that_share_nothing_refuse_a_claim():
-    with Mesh("a", "b", api={"listen": "127.0.0.1:0"}, objects={}) as mesh:
+def test_peers_without_consensus_refuse_a_claim():
+    with Mesh("a", "b", each=lambda name: {"peers": {"bind": "127.0.0.1:0"}}, api={"listen": "127.0.0.1:0"}, objects={}) as mesh:
         agent = mesh.agents["a"]
         rows = f"http://{agent.addresses['api'][0]}/v1/objects/rows"
         wait_until(lambda: len(agent.get("/cluster/members")) == 2, "the members to meet")
         reply = httpx.put(f"{rows}/name", content=b"a", headers={"If-None-Match": "*"}, trust_env=False)
-        assert reply.status_code == 503 and "cluster.peers" in reply.text
+        assert reply.status_code == 503 and "tiers.l2, or both consensus and cluster.peers" in reply.text
+        with Sidecar(agent.addresses["api"][0], timeout_s=3600) as sidecar, pytest.raises(Unavailable, match="no common place"):
+            sidecar.objects.namespace("rows").put("name", 1, if_absent=True)
+        assert "conditional puts are refused" in agent.get("/status")["refused_writes"][0]
         assert httpx.put(f"{rows}/name", content=b"a", trust_env=False).status_code == 200

@@ -23,7 +23,7 @@ SIZE = 60_000
 class StoreMachine(RuleBasedStateMachine):
     """`model` has the last put value that was not removed, by namespace and key. It may have been evicted."""
 
-    @initialize(policy=st.sampled_from(["s3fifo", "lru", "sieve", "wtinylfu"]))
+    @initialize(policy=st.sampled_from(["s3fifo", "lru", "adaptive"]))
     def begin(self, policy: str) -> None:
         self.store = ObjectStore(SIZE, policy)
         self.parts = {name: self.store.open(name, resolve(NamespaceConfig(quota=quota)), name) for name, quota in SPACES.items()}

@@ -17,7 +17,7 @@ from agent.tools.commands.simulate.reference_policies import make
 from tests.harness.agent import ROOT
 
 DATA = Path(os.environ.get("CACHE_TRACES") or ROOT.parent / "shared" / "data")
-OTHERS = ("lru", "arc", "lirs", "s3fifo", "wtinylfu", "sieve")
+OTHERS = ("lru", "arc", "lirs", "s3fifo")
 POINTS_BELOW_MAX = 1.0
 
 

@@ -34,7 +34,7 @@ def test_s3fifo_on_public_traces(name: str, limit: int, size: int, published: fl
     assert ratio >= (published - TOLERANCE if published is not None else replay("lru", keys, size) * 100)
 
 
-@pytest.mark.parametrize("policy", ["s3fifo", "wtinylfu"])
+@pytest.mark.parametrize("policy", ["s3fifo", "adaptive"])
 def test_a_scan_does_not_empty_the_cache(policy: str) -> None:
     rng = random.Random(1)
     keys = []

@@ -10,7 +10,7 @@ from agent.cluster.gossip.facts import encode
 from agent.cluster.gossip.messages import PACKET_BYTES
 from agent.proxy.mesh.service import ADDED_PER_S, KEYS, SCAN_INTERVAL_S, HotDigest
 
-POLICIES = ("adaptive", "lru", "s3fifo", "sieve", "wtinylfu")
+POLICIES = ("adaptive", "lru", "s3fifo")
 NOW = 2_000_000_000.0
 
 

@@ -3,21 +3,17 @@
 from collections.abc import Callable
 from typing import Any
 
-import pytest
-
 from agent.cache.objects.core import record as records
 from agent.cache.objects.core.config import NamespaceConfig
 from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.store import name_of
 from agent.cache.objects.core.version import first
-from agent.cache.objects.interfaces import Refused
 from agent.cache.objects.peer_store import SCANNED_MAX, PeerObjectStore
 from agent.cache.objects.peers import PeerTier
 from agent.cache.objects.put_request import PutRequest
 from agent.cache.objects.service import ObjectService
 from agent.cache.peers.core.interfaces import NO_RESPONSE, Outcome
-from agent.cache.peers.core.leases import FOUND, LEASED, NOT_OWNER, OVER
-from agent.cache.redis.interfaces import ABSENT
+from agent.cache.peers.core.leases import FOUND, LEASED, OVER
 from tests.harness.objects.services import ObjectsRig
 
 Make = Callable[..., ObjectsRig]
@@ -67,91 +63,6 @@ def stored_object(payload: bytes, now_s: float, stamp: int = 1 << 40) -> bytes:
     return records.encode(Record(first("eu", stamp, "b.1"), payload, now_ms, now_ms + 60_000, now_ms + 60_000))
 
 
-class Owner(FakePeers):
-    """Sends comparisons to another agent, and optionally loses the responses."""
-
-    def __init__(self, service: ObjectService) -> None:
-        super().__init__()
-        self.store = PeerObjectStore(service)
-        self.loses_responses = False
-
-    async def compare_at_owner(self, space: str, key: bytes, body: bytes) -> Outcome:
-        kind, result = self.store.compare_and_set(key, body, [self.has[key]] if key in self.has else [])
-        return Outcome(NO_RESPONSE) if self.loses_responses else Outcome(kind, "home", result)
-
-
-def writer_and_owner(make: Make) -> tuple[ObjectsRig, ObjectService, Owner]:
-    rig = make(l2=False, l3=False)
-    owner = Owner(rig.agent("owner"))
-    rig.agent("a").peers = PeerTier(owner, 10_000)
-    return rig, rig.agent("a"), owner
-
-
-def test_a_new_owner_compares_with_the_former_owners_copy(make: Make) -> None:
-    rig, a, owner = writer_and_owner(make)
-    owner.has[PLACE] = stored_object(b"first", rig.now)
-    with pytest.raises(Refused) as refused:
-        rig.put(a, b"k", b"second", expect=ABSENT)
-    assert (refused.value.code, refused.value.current.payload) == ("compare_failed", b"first")
-
-
-def test_a_conditional_put_waits_for_a_handover_and_sees_the_former_owners_last_write(make: Make) -> None:
-    rig, a, owner = writer_and_owner(make)
-    compare = owner.compare_at_owner
-
-    async def hand_over(space: str, key: bytes, body: bytes) -> Outcome:
-        owner.has[PLACE], owner.compare_at_owner = stored_object(b"first", rig.now), compare
-        return Outcome(NOT_OWNER, "home")
-
-    owner.compare_at_owner = hand_over
-    with pytest.raises(Refused) as refused:
-        rig.put(a, b"k", b"second", expect=ABSENT)
-    assert (refused.value.code, refused.value.current.payload) == ("compare_failed", b"first")
-
-
-def test_a_conditional_put_ranks_above_a_deletion_whose_clock_was_ahead(make: Make) -> None:
-    rig, a, _ = writer_and_owner(make)
-    owner = rig.agent("owner")
-    rig.run(owner.delete(owner.open("n"), b"k"))
-    rig.now -= 2
-    rig.put(a, b"k", b"claimed", expect=ABSENT)
-    assert rig.get(owner, b"k") == ("l1", b"claimed")
-
-
-def test_a_repeated_comparison_succeeds_although_its_write_has_been_replaced(make: Make) -> None:
-    rig, a, peers = writer_and_owner(make)
-    owner, compare = rig.agent("owner"), peers.compare_at_owner
-
-    async def lose_response(space: str, key: bytes, body: bytes) -> Outcome:
-        await compare(space, key, body)
-        await owner.put(owner.open("n"), b"k", PutRequest(b"later"))
-        peers.compare_at_owner = compare
-        return Outcome(NO_RESPONSE)
-
-    peers.compare_at_owner = lose_response
-    rig.put(a, b"k", b"first", expect=ABSENT)
-    assert rig.get(owner, b"k") == ("l1", b"later")
-
-
-@pytest.mark.parametrize("change", ["delete", "purge", "shorter lifetime"])
-def test_a_witness_revives_no_value_that_has_ended(make: Make, change: str) -> None:
-    rig, a, peers = writer_and_owner(make)
-    owner = rig.agent("owner")
-    now_ms = round(rig.now * 1000)
-    peers.has[PLACE] = records.encode(Record(first("eu", 1 << 40, "b.1"), b"old", now_ms, now_ms + 86_400_000, now_ms + 86_400_000))
-    assert peers.store.take(PLACE, peers.has[PLACE], 0.0)
-    if change == "purge":
-        rig.run(owner.purge(owner.open("n")))
-    elif change == "delete":
-        peers.store.take(PLACE, records.encode(records.tombstone(first("eu", 2 << 40, "b.1"), now_ms, 600_000)), 0.0)
-    else:
-        peers.store.take(PLACE, stored_object(b"brief", rig.now, 2 << 40), 0.0)
-    rig.now += 3600
-    owner.store.sweep(rig.now)
-    rig.put(a, b"k", b"claimed", expect=ABSENT)
-    assert rig.get(owner, b"k") == ("l1", b"claimed")
-
-
 def test_a_copy_that_may_have_missed_an_invalidation_is_not_handed_over(make: Make) -> None:
     rig = make(l2=False, l3=False)
     a = rig.agent("a")
@@ -167,17 +78,6 @@ def test_objects_that_redis_stores_are_not_handed_over(make: Make) -> None:
     for namespace in ("n", "own"):
         rig.put(a, b"k", b"v", namespace)
     assert PeerObjectStore(a).record_keys() == [name_of("own", b"k")]
-
-
-def test_a_retried_conditional_put_recognizes_its_own_write(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.cache.objects.peer_comparison.OWNER_WAIT_S", 0.0)
-    rig, a, owner = writer_and_owner(make)
-    request = PutRequest(b"ours", expect=ABSENT)
-    owner.loses_responses = True
-    with pytest.raises(Refused, match="outcome is unknown"):
-        rig.run(a.put(a.open("n"), b"k", request))
-    owner.loses_responses = False
-    assert rig.run(a.put(a.open("n"), b"k", request)).version == request.tried[0]
 
 
 def test_owner_serves_reads_and_writes_without_tiers(make: Make) -> None:

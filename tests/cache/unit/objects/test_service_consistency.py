@@ -9,9 +9,10 @@ import pytest
 from agent.cache.objects.core import record as records
 from agent.cache.objects.core.config import CoherenceConfig, NamespaceConfig
 from agent.cache.objects.core.guards import Guards, PendingRead, TrackingToken
-from agent.cache.objects.core.version import Version, first, succeed
+from agent.cache.objects.core.version import first, succeed
 from agent.cache.objects.interfaces import Refused
 from agent.cache.redis.interfaces import ABSENT, Key
+from tests.harness.objects.floors import FakeVersionOracle
 from tests.harness.objects.services import ObjectsRig, space
 
 Make = Callable[..., ObjectsRig]
@@ -152,31 +153,6 @@ def test_object_that_changes_in_flight_is_not_kept(make: Make, monkeypatch: pyte
     monkeypatch.setattr(rig.l2["eu"], "get", overtaken)
     assert rig.get(b, b"k") == ("l2", b"v")
     assert not b.open("n").items
-
-
-class FakeVersionOracle:
-    """A fake of the consensus group's version floors."""
-
-    def __init__(self) -> None:
-        self.floors: dict[bytes, Version] = {}
-        self.away = False
-
-    async def floor(self, namespace: str, key: bytes) -> Version | None:
-        if self.away:
-            raise Refused("not_ready", "no leader")
-        return self.floors.get(key)
-
-    async def raise_to(self, namespace: str, key: bytes, version: Version) -> None:
-        if self.away:
-            raise Refused("not_ready", "no leader")
-        if key not in self.floors or version.rank > self.floors[key].rank:
-            self.floors[key] = version
-
-    async def replace(self, namespace: str, key: bytes, floor: Version | None, version: Version) -> bool:
-        if await self.floor(namespace, key) != floor:
-            return False
-        self.floors[key] = version
-        return True
 
 
 @pytest.fixture

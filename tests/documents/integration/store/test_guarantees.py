@@ -83,7 +83,8 @@ def test_condition_needs_consensus_only_beside_a_second_replica(tmp_path):
         region.start("eu-2")
         region.wait_connected()
         with pytest.raises(Unavailable, match=r"needs `consensus`.*unless the request names a weaker level"):
-            documents.document("wallets", "ann").update(CASTLE)
+            region.client("eu", 3600).documents.document("wallets", "ann").update(CASTLE)  # at once, whatever the timeout
+        assert "documents: with a second replica" in region.agents["eu"].get("/status")["refused_writes"][0]
         documents.document("wallets", "ann", consistency="causal").update(CASTLE)
 
         region.agents["eu-2"].stop()
