@@ -43,7 +43,7 @@ from tests.harness.objects.sites import Peers, Regions, RegionsWithoutL3
 from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.proxy.upstream import Upstream
 
-pytestmark = [pytest.mark.xdist_group("objects coherence"), pytest.mark.skipif(not COMPILER, reason="needs a C compiler")]
+pytestmark = [pytest.mark.xdist_group("objects invalidation"), pytest.mark.skipif(not COMPILER, reason="needs a C compiler")]
 
 FAULTS = {
     Regions: [
