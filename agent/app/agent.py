@@ -27,6 +27,7 @@ from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
 from agent.proxy.addresses import endpoint_specs, listen_addresses, parse_address
 from agent.proxy.downstream.listener import Listener
+from agent.proxy.http.forwarding import SUFFIXES
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANSPARENT, ListenerContext
 from agent.proxy.mirror import send_for_plugin
 from agent.proxy.mux.server import ServerMux
@@ -111,6 +112,7 @@ class Agent(AgentContext):
         protect_application(settings, [entry.plugin for entry in self.plugins.loaded])
         self.path.agent_id = self.agent_id
         self.path.connector.log = self.log
+        SUFFIXES.warn = self.log.warning
         self.path.zone = settings.agent.zone
         self._make_listener_contexts(settings)
         self.path.passthrough = Passthrough(self.path, settings.agent.zone)

@@ -34,6 +34,7 @@ __all__ = [
     "Duration",
     "Event",
     "Gauge",
+    "Headers",
     "Histogram",
     "NoConfig",
     "Outcome",
@@ -51,6 +52,7 @@ __all__ = [
     "UpstreamResult",
     "any_path",
     "covers_path",
+    "header_pairs",
     "resolved_path",
 ]
 
@@ -64,13 +66,21 @@ REQUEST_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FL
 RESPONSE_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FLAGS.items() if flag & _RESPONSE)
 """Lower-case response headers that plugins may not set."""
 
+Headers = Mapping[str, str] | Sequence[tuple[str, str]]
+"""Headers to write. In a list of pairs, a name may repeat, as ``Set-Cookie`` must."""
+
+
+def header_pairs(headers: Headers) -> Iterable[tuple[str, str]]:
+    """Return the names and values of either kind of `Headers`."""
+    return headers.items() if hasattr(headers, "items") else headers
+
 
 class Answer(Struct, frozen=True):
     """Return this from `on_request` to respond directly, without the cache or the upstream."""
 
     status: int
     """200 to 599."""
-    headers: Mapping[str, str] = {}
+    headers: Headers = {}
     body: bytes = b""
     reason: str = ""
     """Shown in the access log and in request diagnostics."""
@@ -82,7 +92,7 @@ class RequestChanges(Struct, frozen=True):
     Later plugins, the cache (Vary, Authorization) and the upstream see the changes. The route has already been matched.
     """
 
-    set_headers: Mapping[str, str] = {}
+    set_headers: Headers = {}
     """Headers to set, replacing any with the same name."""
     remove_headers: tuple[str, ...] = ()
     service: str = ""
@@ -110,10 +120,10 @@ class RequestChanges(Struct, frozen=True):
 class ResponseChanges(Struct, frozen=True):
     """Return this from `on_response` to modify the client's response. The cached copy is unchanged."""
 
-    set_headers: Mapping[str, str] = {}
+    set_headers: Headers = {}
     """Headers to set, replacing all with the same name. Setting ``Set-Cookie`` here drops the application's cookies."""
     remove_headers: tuple[str, ...] = ()
-    add_headers: Mapping[str, str] = {}
+    add_headers: Headers = {}
     """Headers to append, such as an additional ``Set-Cookie`` or ``Vary``."""
 
 
@@ -193,6 +203,10 @@ class RequestView(Struct, frozen=True, eq=False):
         value = self._head.get(name.lower().encode("latin-1"))
         return value.decode("latin-1") if value is not None else None
 
+    def header_values(self, name: str) -> list[str]:
+        """Return the value of each header with this name, in order."""
+        return _values_of(self._head.fields, name)
+
     def headers(self) -> list[tuple[str, str]]:
         """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._head.fields]
@@ -270,13 +284,21 @@ class ResponseView(Struct, frozen=True, eq=False):
 
     def header(self, name: str) -> str | None:
         """Return a header's value, or None. Repeated headers are joined with ", "."""
-        wanted = name.lower().encode("latin-1")
-        found = [field.value.decode("latin-1") for field in self._fields if field.name == wanted]
+        found = self.header_values(name)
         return ", ".join(found) if found else None
+
+    def header_values(self, name: str) -> list[str]:
+        """Return the value of each header with this name, in order. Use this for ``Set-Cookie``, which cannot be joined."""
+        return _values_of(self._fields, name)
 
     def headers(self) -> list[tuple[str, str]]:
         """Return all headers in order, with lower-case names."""
         return [(field.name.decode("latin-1"), field.value.decode("latin-1")) for field in self._fields]
+
+
+def _values_of(fields: list[Field], name: str) -> list[str]:
+    wanted = name.lower().encode("latin-1")
+    return [field.value.decode("latin-1") for field in fields if field.name == wanted]
 
 
 class ServiceResponse(ResponseView, frozen=True, eq=False):
@@ -385,7 +407,8 @@ class Scope(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 def _possible_methods(request: RequestView) -> set[str]:
     methods = {request.method.upper()}
     if "POST" in methods:
-        overrides = [request.query("_method"), *map(request.header, _METHOD_OVERRIDES)]
+        names = [*_METHOD_OVERRIDES, *request.client_headers_like(frozenset(_METHOD_OVERRIDES))]
+        overrides = [request.query("_method"), *map(request.header, names)]
         named = ",".join(filter(None, overrides))
         methods.update(named.upper().replace(",", " ").split())
     if "HEAD" in methods:
@@ -406,7 +429,7 @@ class Context(Protocol):
     def background(self, work: Callable[..., Awaitable[None]], *args: Any) -> bool:
         """Run a coroutine function off the request path. If the plugin's queue is full, counts a drop and returns False."""
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
+    def send(self, service: str, method: str, target: str, headers: Headers, body: bytes, *, is_copy: bool = False) -> bool:
         """Send a fire-and-forget request to a service, with that service's header rules and limits.
 
         In `on_request_body`, `is_copy` sends it on the client's behalf: the service's access rules apply, and it gets no
@@ -416,7 +439,7 @@ class Context(Protocol):
         """
 
     async def call(
-        self, service: str, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"", bytes_max: int = 2**20
+        self, service: str, method: str, target: str, headers: Headers | None = None, body: bytes = b"", bytes_max: int = 2**20
     ) -> ServiceResponse:
         """Return a service's response, whatever its status. The service's pool, timeouts, retries, mTLS and header rules apply.
 

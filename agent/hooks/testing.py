@@ -7,7 +7,7 @@ import msgspec
 
 from agent.core.http.head import parse_request_head, parse_response_head
 from agent.core.units import with_numbers
-from agent.hooks import Plugin, RequestView, ResponseFilter, ResponseView, ServiceResponse
+from agent.hooks import Headers, Plugin, RequestView, ResponseFilter, ResponseView, ServiceResponse, header_pairs
 from agent.hooks.events import Event
 from agent.hooks.metrics import DEFAULT_BUCKETS, Counter, Gauge, Histogram, MetricRegistry
 
@@ -23,7 +23,7 @@ def configured[P: Plugin](plugin: type[P], config: Mapping[str, Any] | None = No
 
 def request(
     target: str = "/",
-    headers: Mapping[str, str] | None = None,
+    headers: Headers | None = None,
     *,
     method: str = "GET",
     host: str = "test",
@@ -34,8 +34,8 @@ def request(
     body: bytes = b"",
 ) -> RequestView:
     """Build a request. Raises agent.core.http.errors.BadMessage if it is not valid HTTP."""
-    lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", *(f"{name}: {value}" for name, value in (headers or {}).items())]
-    if body and not any(name.lower() in ("content-length", "transfer-encoding") for name in headers or {}):
+    lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", *(f"{name}: {value}" for name, value in header_pairs(headers or {}))]
+    if body and not any(name.lower() in ("content-length", "transfer-encoding") for name in dict(headers or {})):
         lines.append(f"Content-Length: {len(body)}")
     head = parse_request_head("\r\n".join(lines).encode("latin-1") + b"\r\n\r\n")
 
@@ -47,14 +47,14 @@ def request(
     return RequestView(head, client, service, route, listener, _read_body=read_body)
 
 
-def response(status: int = 200, headers: Mapping[str, str] | None = None, *, cached: bool = False) -> ResponseView:
+def response(status: int = 200, headers: Headers | None = None, *, cached: bool = False) -> ResponseView:
     """Build a response to a GET request."""
-    lines = [f"HTTP/1.1 {status} OK", *(f"{name}: {value}" for name, value in (headers or {}).items())]
+    lines = [f"HTTP/1.1 {status} OK", *(f"{name}: {value}" for name, value in header_pairs(headers or {}))]
     head = parse_response_head("\r\n".join(lines).encode("latin-1") + b"\r\n\r\n", b"GET")
     return ResponseView(head.fields, status, cached)
 
 
-def service_response(status: int = 200, headers: Mapping[str, str] | None = None, body: bytes = b"") -> ServiceResponse:
+def service_response(status: int = 200, headers: Headers | None = None, body: bytes = b"") -> ServiceResponse:
     """Build a result of `Context.call`, for `Recorder.responses`."""
     return ServiceResponse(response(status, headers)._fields, status, cached=False, body=body)
 
@@ -92,13 +92,13 @@ class Recorder:
             self.work.append(work(*args))
         return self.taken
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
+    def send(self, service: str, method: str, target: str, headers: Headers, body: bytes, *, is_copy: bool = False) -> bool:
         if self.taken:
             self.sent.append((service, method, target, dict(headers), body))
         return self.taken
 
     async def call(
-        self, service: str, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"", bytes_max: int = 2**20
+        self, service: str, method: str, target: str, headers: Headers | None = None, body: bytes = b"", bytes_max: int = 2**20
     ) -> ServiceResponse:
         self.calls.append((service, method, target, dict(headers or {}), body))
         found = self.responses.get(service)

@@ -1,12 +1,12 @@
 """Sends mirror requests of plugins and routes through normal forwarding and discards the responses."""
 
-from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, make_field
 from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
+from agent.hooks import Headers, header_pairs
 from agent.proxy import flags
 from agent.proxy.body_tap import BodyTap
 from agent.proxy.datapath import DataPath
@@ -79,7 +79,7 @@ def _deliver(exchange: Exchange, source: Destination, services: list[str], body:
 
 
 def send_for_plugin(
-    path: DataPath, source: Destination | None, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes
+    path: DataPath, source: Destination | None, service: str, method: str, target: str, headers: Headers, body: bytes
 ) -> bool:
     """Start a plugin's own request, or its copy of the request at `source`. Returns False if it is not sent."""
     head = plugin_head(service, method, target, headers, body)
@@ -89,10 +89,10 @@ def send_for_plugin(
     return destination is not None and _send(destination, [], body)
 
 
-def plugin_head(service: str, method: str, target: str, headers: Mapping[str, str], body: bytes) -> RequestHead | None:
+def plugin_head(service: str, method: str, target: str, headers: Headers, body: bytes) -> RequestHead | None:
     """Build the head of a request that a plugin makes. Returns None if it is invalid."""
     try:
-        fields = [make_field(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers.items()]
+        fields = [make_field(name.encode("latin-1"), value.encode("latin-1")) for name, value in header_pairs(headers)]
         hosts = [field.value for field in fields if field.name == b"host"]
         host = hosts[0] if hosts else service.encode("latin-1")
         return _head_of(method.encode("latin-1"), target.encode("latin-1"), host, fields, body)

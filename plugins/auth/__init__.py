@@ -29,7 +29,7 @@ from agent.hooks import (
 from plugins.auth.config import Access, AuthConfig
 from plugins.auth.exemptions import exempts, opens_guarded_path
 from plugins.auth.keys import KeyRing
-from plugins.auth.overrides import JsonMethodScanner, covers, covers_but_for_method, is_json_post, lists_method
+from plugins.auth.overrides import body_scanners, covers, covers_but_for_method, lists_method
 from plugins.auth.provider_keys import ProviderKeys
 from plugins.auth.tokens import KeysUnavailableError, TokenChecker, TokenError, UnknownKeyError
 
@@ -40,7 +40,7 @@ _REGISTERED_PER_TOKEN = frozenset({"exp", "iat", "nbf", "jti"})
 _PROVIDER_PER_TOKEN = frozenset({"nonce", "at_hash", "c_hash", "s_hash", "uti", "aio", "rh", "xms_ftd", "origin_jti", "event_id"})
 """Opaque values that OpenID Connect, Microsoft Entra ID and Amazon Cognito change from token to token."""
 _CHECKED_IN_BODY = "auth.checked_in_body"
-"""The key in `RequestView.state` of the rules that are applied to a JSON body as it passes."""
+"""The key in `RequestView.state` of the rules that are applied to a body as it passes."""
 _KEY_NOT_FETCHED = "the token's key is not known, and the identity provider's current keys have not arrived"
 _DECLARED_CALL = (
     "credentials are needed, because auth without `services` protects every declared service; "
@@ -153,9 +153,9 @@ class Auth(Plugin):
         return [rule for rule in self.config.rules if (is_listed or rule.match.services) and covers(rule.match, request)]
 
     def _rules_with_body(self, request: RequestView) -> list[Access]:
-        """Add the rules for other methods, which a JSON body may name, unless the body is checked for them."""
+        """Add the rules for other methods, which a body may name, unless the body is checked for them."""
         rules = self._rules(request)
-        if self._method_rules and is_json_post(request):
+        if self._method_rules and body_scanners(request):
             checked = request.state.get(_CHECKED_IN_BODY, ())
             rules += [rule for rule in self._method_rules if rule not in checked and self._applies_but_for_method(rule, request)]
         return rules
@@ -205,8 +205,9 @@ class Auth(Plugin):
         return self._with_body_check(request, result)
 
     def _with_body_check(self, request: RequestView, result: Answer | RequestChanges | None) -> Answer | RequestChanges | None:
-        """Have an admitted POST's JSON checked, if a rule would refuse the caller another method."""
-        if not self._method_rules or isinstance(result, Answer) or not is_json_post(request):
+        """Have an admitted POST's body checked, if a rule would refuse the caller another method."""
+        scanners = body_scanners(request) if self._method_rules else []
+        if not scanners or isinstance(result, Answer):
             return result
         rules = [rule for rule in self._method_rules if self._may_apply(rule, request)]
         caller = self._valid_caller(request) if rules else None
@@ -214,14 +215,14 @@ class Auth(Plugin):
         if not refusing:
             return result
         request.state.setdefault(_CHECKED_IN_BODY, []).extend(refusing)
-        scanner = JsonMethodScanner()
 
-        def check_json(piece: bytes) -> Answer | None:
-            named = [rule for method in scanner.feed(piece) for rule in refusing if lists_method(rule.match, method)]
+        def check_method(piece: bytes) -> Answer | None:
+            methods = {method for scanner in scanners for method in scanner.feed(piece)}
+            named = [rule for rule in refusing if any(lists_method(rule.match, method) for method in methods)]
             verdict = self._check_again(request, request, named, is_exempt=False) if named else None
             return verdict if isinstance(verdict, Answer) else None
 
-        return replace(result or RequestChanges(), body_check=check_json)
+        return replace(result or RequestChanges(), body_check=check_method)
 
     def _may_apply(self, rule: Access, request: RequestView) -> bool:
         """Look ahead, because the hooks for moves and rewrites cannot check a body."""
@@ -311,14 +312,27 @@ class Auth(Plugin):
             return self._refuse(401, str(error), 'error="invalid_token"')
         if caller is None:
             may_be_anonymous = config.optional or (config.allow_preflights and _is_preflight(request))
-            if rules or not may_be_anonymous:
+            if rules and may_be_anonymous:
+                return self._refuse(401, f"credentials are needed: {self._describe(rules[0], request)}", "")
+            if not may_be_anonymous:
                 needs_remedy = not config.services and not rules and not request.relayed and self._is_declared_call(request)
                 return self._refuse(401, _DECLARED_CALL if needs_remedy else "credentials are needed", "")
             key = "anonymous" if config.cache == "per-identity" else ""
             return RequestChanges(remove_headers=tuple(removed), cache_key=key, preflight_only=not config.optional)
-        if not all(_allows(rule, caller) for rule in rules):
-            return self._refuse(403, f"{caller.identity} may not do this", 'error="insufficient_scope"')
+        for rule in rules:
+            if not _allows(rule, caller):
+                why = f"{caller.identity} may not do this: {self._describe(rule, request)}"
+                return self._refuse(403, why, 'error="insufficient_scope"')
         return self._admit(request, caller, removed)
+
+    def _describe(self, rule: Access, request: RequestView) -> str:
+        """Name a rule that refuses the request, without telling whom it admits."""
+        text = f"auth's rules[{self.config.rules.index(rule)}] restricts "
+        if not rule.match.methods:
+            return text + "this request"
+        text += ", ".join(rule.match.methods).upper()
+        is_overridden = request.method.upper() == "POST" and not lists_method(rule.match, "POST")
+        return text + ", which this POST may name in _method or a header" if is_overridden else text
 
     def _admit(self, request: RequestView, caller: Caller, removed: list[str]) -> RequestChanges:
         config = self.config
@@ -506,14 +520,18 @@ def _listed(encoded: str, allowed: tuple[str, ...]) -> bool:
     return encoded in allowed or (plain in allowed and unquote(plain) == plain)
 
 
-def _claim(claims: dict[str, Any], name: str) -> Any:
-    """Look up a claim by exact name, then by dotted path."""
-    if name in claims:
-        return claims[name]
-    value: Any = claims
-    for part in name.split("."):
-        value = value.get(part) if isinstance(value, dict) else None
-    return value
+def _claim(claims: Any, path: str) -> Any:
+    """Look up a claim by a dotted path, whose names may have dots themselves. The longest name that leads to a value wins."""
+    if not isinstance(claims, dict):
+        return None
+    if path in claims:
+        return claims[path]
+    name = path
+    while name := name.rpartition(".")[0]:
+        value = _claim(claims.get(name), path[len(name) + 1 :])
+        if value is not None:
+            return value
+    return None
 
 
 def _as_text(value: Any) -> str:
@@ -521,7 +539,7 @@ def _as_text(value: Any) -> str:
         value = ",".join(value)
     text = value if isinstance(value, str) else json.dumps(value, sort_keys=True)
     clean = text.isascii() and text.isprintable() and "%" not in text and text == text.strip()
-    return text if clean else quote(text, safe=_VISIBLE)
+    return text if clean else quote(text, safe=_VISIBLE, errors="surrogatepass")
 
 
 def _cache_key(caller: Caller, unkeyed: frozenset[str]) -> str:

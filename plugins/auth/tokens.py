@@ -201,7 +201,10 @@ class TokenChecker:
         named = named or claims.get("client_id")
         if not named:
             raise TokenError("the token has no aud")
-        if not any(name in self._audiences for name in (named if isinstance(named, list) else [named])):
+        names = named if isinstance(named, list) else [named]
+        if not all(isinstance(name, str) for name in names):
+            raise TokenError("the token's aud is not text")
+        if not any(name in self._audiences for name in names):
             raise TokenError("the token is for another audience")
 
 

@@ -1,5 +1,6 @@
 """Serializes outgoing heads: removes hop-by-hop fields, and adds Via and forwarding fields (RFC 9110 section 7.6)."""
 
+from collections.abc import Callable
 from typing import Final
 
 from agent.core.http import fields as f
@@ -85,7 +86,7 @@ def request_prefix(
     elif head.flags & f.TE and b"trailers" in (head.get(b"te") or b"").lower():
         lines.append(b"Connection: TE")
         lines.append(b"TE: trailers")
-    lines.append(_tails.tail(head, policy, client, https, is_last_hop))
+    lines.append(SUFFIXES.tail(head, policy, client, https, is_last_hop))
     return _CRLF.join(lines)
 
 
@@ -115,6 +116,8 @@ class HeaderSuffixes:
         self.last_host = b""
         self.last_tail = b""
         """Of the last request that came directly from its client, in plain HTTP/1.1."""
+        self.warn: Callable[..., None] | None = None
+        """Logs the first X-Forwarded-Proto that an unlisted proxy loses."""
 
     def tail(self, head: RequestHead, policy: HeaderPolicy, client: bytes, https: bool, is_last_hop: bool) -> bytes:
         if policy is not self.policy or len(self.known) >= TAILS_MAX:
@@ -133,6 +136,7 @@ class HeaderSuffixes:
         tail = self.known.get(key)
         if tail is None:
             tail = _tail(head, policy, client, scheme, is_last_hop)
+            self._report_replaced_scheme(head, policy, client, scheme)
             if len(key) <= TAIL_KEY_BYTES_MAX:
                 self.known[key] = tail
         if is_direct:
@@ -141,8 +145,19 @@ class HeaderSuffixes:
             self.last_tail = tail
         return tail
 
+    def _report_replaced_scheme(self, head: RequestHead, policy: HeaderPolicy, client: bytes, scheme: bytes) -> None:
+        """An application that redirects to HTTPS would loop, with nothing to show why."""
+        warn = self.warn
+        if warn is None or not policy.trust_forwarded:
+            return
+        claimed = head.get(b"x-forwarded-proto")
+        if claimed is not None and claimed.lower() != scheme and not may_be_gateway(client, policy):
+            self.warn = None
+            remedy = "if this peer is your CDN or load balancer, add its network to headers.trusted_proxies"
+            warn("X-Forwarded-Proto replaced", peer=client.decode("latin-1"), remedy=remedy)
 
-_tails: Final = HeaderSuffixes()
+
+SUFFIXES: Final = HeaderSuffixes()
 
 
 def _kept_in_request(field: Field, chunked: bool, client: bytes, policy: HeaderPolicy) -> bool:

@@ -173,7 +173,7 @@ class Decision:
         other = Decision(head)
         other.first_inputs = self.first_inputs
         other.owned = self.owned
-        other.fields = [field for field in self.fields if head.get(field.name) == field.value]
+        other.fields = [field for field in self.fields if field.value in head.all(field.name)]
         removed = [name for name in self.removed if inherits or is_secret(name)]
         other.removed = frozenset([name for name in removed if head.get(name) is None])
         other.unscoped = self.unscoped

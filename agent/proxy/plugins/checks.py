@@ -4,12 +4,12 @@ This module stays interpreted: compiled code would refuse a list where a tuple i
 Each function raises ValueError or TypeError for an invalid result.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final
 
 from agent.core.http.fields import Field, make_field
-from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, RequestChanges, ResponseChanges, ResponseFilter
+from agent.hooks import REQUEST_RESERVED, RESPONSE_RESERVED, Answer, Headers, RequestChanges, ResponseChanges, ResponseFilter, header_pairs
 from agent.proxy.http.edits import HeaderEdits
 from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.changes import CheckedAnswer, RequestEdit
@@ -19,17 +19,17 @@ _RESPONSE_RESERVED: Final = frozenset(name.encode("ascii") for name in RESPONSE_
 _FRAMING: Final = frozenset({b"host", b"connection", b"proxy-connection", b"content-length", b"transfer-encoding", b"upgrade", b"te"})
 
 
-def request_fields(headers: Mapping[str, str]) -> list[Field]:
+def request_fields(headers: Headers) -> list[Field]:
     return _fields(headers, _REQUEST_RESERVED)
 
 
-def response_fields(headers: Mapping[str, str]) -> list[Field]:
+def response_fields(headers: Headers) -> list[Field]:
     return _fields(headers, _RESPONSE_RESERVED)
 
 
-def _fields(headers: Mapping[str, str], reserved: frozenset[bytes]) -> list[Field]:
+def _fields(headers: Headers, reserved: frozenset[bytes]) -> list[Field]:
     found = []
-    for name, value in headers.items():
+    for name, value in header_pairs(headers):
         field = make_field(name.encode("latin-1"), value.encode("latin-1"))
         if field.name in reserved:
             raise ValueError(f"header {name} can only be set by the agent")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
-from agent.hooks import ServiceResponse
+from agent.hooks import Headers, ServiceResponse
 from agent.hooks.metrics import DEFAULT_BUCKETS, Counter, Gauge, Histogram
 from agent.proxy.plugins.record import LoadedPlugin
 
@@ -31,7 +31,7 @@ class PluginContext:
     def background(self, work: Callable[..., Awaitable[None]], *args: Any) -> bool:
         return self._host.enqueue(self._entry, work, args)
 
-    def send(self, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, *, is_copy: bool = False) -> bool:
+    def send(self, service: str, method: str, target: str, headers: Headers, body: bytes, *, is_copy: bool = False) -> bool:
         sender = self._host.copy_sender if is_copy else self._host.sender
         if sender is not None and sender(service, method, target, headers, body):
             return True
@@ -39,7 +39,7 @@ class PluginContext:
         return False
 
     async def call(
-        self, service: str, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"", bytes_max: int = 2**20
+        self, service: str, method: str, target: str, headers: Headers | None = None, body: bytes = b"", bytes_max: int = 2**20
     ) -> ServiceResponse:
         if self._host.caller is None:
             raise OSError("calls are not available")

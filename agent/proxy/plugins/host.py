@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agent.hooks import HOOKS, CacheStoreView, Plugin, RequestView, UpstreamResult
+from agent.hooks import HOOKS, CacheStoreView, Headers, Plugin, RequestView, UpstreamResult
 from agent.hooks.metrics import MetricRegistry
 from agent.proxy.config import PluginConfig
 from agent.proxy.http.edits import HeaderEdits
@@ -43,7 +43,7 @@ STOP_S: Final = 2.0
 """Shutdown grace period for queued background work."""
 
 Log = Callable[..., None]
-Sender = Callable[[str, str, str, Mapping[str, str], bytes], bool]
+Sender = Callable[[str, str, str, Headers, bytes], bool]
 
 
 class RequiredPluginFault(Exception):
@@ -92,7 +92,7 @@ class PluginHost:
         self.metrics = MetricRegistry()
         self.body_memory = BodyMemory()
         self.memo_budget = MemoBudget()
-        self.caller: Callable[[str, str, str, Mapping[str, str], bytes, int], PendingCall] | None = None
+        self.caller: Callable[[str, str, str, Headers, bytes, int], PendingCall] | None = None
         self.has_ingress = False
         """Whether the agent is a sidecar, so that local callers are its own application."""
         self.inbound_services: frozenset[str] = frozenset()

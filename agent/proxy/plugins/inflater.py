@@ -4,6 +4,7 @@ import zlib
 from typing import Final
 
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
+_GZIP_MAGIC: Final = 0x1F
 ENCODINGS: Final = (b"gzip", b"x-gzip", b"deflate")
 
 
@@ -23,11 +24,18 @@ class Inflater:
         if encoding != b"identity" and encoding not in ENCODINGS:
             raise UnreadableBody(f"its Content-Encoding is {encoding[:40].decode('latin-1')}, expected gzip, deflate or none")
         self._member = zlib.decompressobj(_GZIP_OR_ZLIB) if encoding in ENCODINGS else None
+        self._may_be_raw = encoding == b"deflate"
+        """Until the first byte: some senders leave out the zlib header (RFC 9110 section 8.4.1.2)."""
 
     def feed(self, data: bytes, bytes_max: int) -> bytes:
         """Return the next decoded bytes. A gzip body may have several members (RFC 1952 section 2.2)."""
         if self._member is None:
             return data
+        if self._may_be_raw and data:
+            self._may_be_raw = False
+            has_header = data[0] & 0x0F == zlib.DEFLATED or data[0] == _GZIP_MAGIC
+            if not has_header:
+                self._member = zlib.decompressobj(-zlib.MAX_WBITS)
         decoded = bytearray()
         while data:
             if self._member.eof:

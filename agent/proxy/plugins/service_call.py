@@ -1,11 +1,10 @@
 """A plugin's request to a service, through the agent's pools, retries and mTLS."""
 
-from collections.abc import Mapping
 from typing import Any
 
 from agent.core.http.fields import Field
 from agent.core.http.head import ResponseHead
-from agent.hooks import ServiceResponse
+from agent.hooks import Headers, ServiceResponse
 from agent.proxy.datapath import DataPath
 from agent.proxy.destination import take_limits
 from agent.proxy.mirror import forward_to, own_destination, plugin_head
@@ -60,9 +59,7 @@ class ServiceCall(ResponseSink):
         self._fail(failure.detail)
 
 
-def start_call(
-    path: DataPath, service: str, method: str, target: str, headers: Mapping[str, str], body: bytes, bytes_max: int
-) -> ServiceCall:
+def start_call(path: DataPath, service: str, method: str, target: str, headers: Headers, body: bytes, bytes_max: int) -> ServiceCall:
     """Raises ValueError for an invalid request or an unknown service, and OSError if a rate limit refuses it."""
     head = plugin_head(service, method, target, headers, body)
     if head is None:

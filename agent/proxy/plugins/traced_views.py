@@ -13,7 +13,9 @@ _VALUES: Final = frozenset(
         *("status", "cached"),
     }
 )
-_METHODS: Final = frozenset({"header", "cookie", "query", "path_matches", "path_is_covered", "may_move_to", "client_headers_like"})
+_METHODS: Final = frozenset(
+    {"header", "header_values", "cookie", "query", "path_matches", "path_is_covered", "may_move_to", "client_headers_like"}
+)
 _UNIQUE_HEADERS: Final = frozenset({"x-request-id", "traceparent"})
 """No second request would use the result."""
 
@@ -40,7 +42,7 @@ class TracedView:
     def _call(self, member: str, *arguments: Any, **keywords: Any) -> Any:
         value = getattr(self._view, member)(*arguments, **keywords)
         is_constant = not keywords and all(isinstance(argument, str | tuple | frozenset) for argument in arguments)
-        if is_constant and not (member == "header" and arguments[0].lower() in _UNIQUE_HEADERS):
+        if is_constant and not (member in ("header", "header_values") and arguments[0].lower() in _UNIQUE_HEADERS):
             self._reads.add(member, arguments, isinstance(self._view, ResponseView))
         else:
             self._reads.is_complete = False

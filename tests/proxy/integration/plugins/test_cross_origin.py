@@ -60,17 +60,6 @@ def test_options_with_credentials_gets_the_whole_response(agent, path):
         assert client.get(path, "web", ANN, method="OPTIONS").body == b"secret"
 
 
-@pytest.mark.parametrize(
-    ("content_type", "status"),
-    [("application/x-www-form-urlencoded", 403), ("Multipart/form-data; boundary=a", 403), ("", 403), ("application/json", 200)],
-)
-def test_a_form_counts_as_the_guarded_method(agent, content_type, status):
-    for key, path, expected in ((BO, "/teams", status), (ANN, "/teams", 200), (BO, "/other", 200)):
-        head = f"POST {path} HTTP/1.1\r\nHost: web\r\n{key}\r\nContent-Type: {content_type}\r\nContent-Length: 14\r\n\r\n"
-        with RawClient(agent.egress) as client:
-            assert client.send(head.encode() + b"_method=DELETE").reply().status == expected
-
-
 @pytest.mark.parametrize(("service", "allowed"), [("by-route", PAGE), ("by-plugin", PAGE), ("by-application", "*")])
 def test_a_page_can_read_refusals(agent, service, allowed):
     with RawClient(agent.egress) as client:

@@ -1,7 +1,8 @@
-"""A rule for some methods covers a POST whose JSON body names one of them."""
+"""A rule for some methods covers a POST whose form, upload or JSON names one of them."""
 
 import gzip
 
+import httpx
 import pytest
 
 from tests.harness.agent import AgentProcess
@@ -13,6 +14,7 @@ from tests.proxy.integration.plugins.test_selection import ANN, BO, KEYS, plugin
 LARGE = b'{"text": "%b"' % (b"a" * 17 * 2**20)
 DELETE = b'{"name": "a", "_method": "DELETE"}'
 ORDINARY = b'{"model": "small", "payment_method": "DELETE", "nested": {"_method": "DELETE"}}'
+FORM = "application/x-www-form-urlencoded"
 READING_PLUGIN = """
 from agent.hooks import Plugin, RequestChanges
 
@@ -125,3 +127,36 @@ def test_a_body_that_arrived_while_another_hook_waited_is_checked(upstream, tmp_
 
 def test_a_body_that_was_not_read_before_a_plugin_moved_it_counts_as_every_method(agent):
     assert [post(agent, "canary", "/teams", key, DELETE) for key in (BO, ANN)] == [403, 200]
+
+
+def submit(agent, path, key, **request):
+    with httpx.Client(base_url=agent.url, headers=[("Host", "web"), tuple(key.split(": "))], trust_env=False) as client:
+        return client.post(path, **request)
+
+
+@pytest.mark.parametrize("files", [None, {"log": ("log.txt", b"GET /?a&_method=DELETE")}], ids=["form", "upload"])
+@pytest.mark.parametrize("path", ["/teams/cut", "/v2/teams/cut"])
+def test_a_form_comes_under_the_rule_only_if_it_names_the_method(agent, path, files):
+    ordinary = {"_method": "patch", "payment_method": "DELETE", "text": "a&_method=DELETE"}
+    assert submit(agent, path, BO, data=ordinary, files=files).status_code == 200
+    assert submit(agent, path, ANN, data={"_method": "delete"}, files=files).status_code == 200
+    refused = submit(agent, path, BO, data={"name": "a", "_method": "delete"}, files=files)
+    assert refused.status_code == 403
+    assert refused.json()["detail"].startswith("bo may not do this: auth's rules[0] restricts DELETE, which this POST may name")
+
+
+def test_a_large_upload_passes_and_is_checked_to_its_end(agent, upstream):
+    files = {"film": ("film.mp4", LARGE)}
+    assert submit(agent, "/teams/film", BO, files=files).status_code == 200
+    assert [LARGE in seen.body for seen in upstream.requests if seen.target == "/teams/film"] == [True]
+    body = b'--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n%b\r\n' % LARGE
+    body += b'--b\r\nContent-Disposition: form-data; name="_method"\r\n\r\nDELETE\r\n--b--\r\n'
+    assert post(agent, "web", "/teams/cut", BO, body, content_type="multipart/form-data; boundary=b") == 403
+
+
+def test_a_form_counts_however_a_server_may_read_it(agent):
+    assert [post(agent, "web", "/teams/cut", BO, body, content_type="") for body in (b"a=b", b"_method=DELETE")] == [200, 403]
+    assert post(agent, "web", "/teams/cut", BO, gzip.compress(b"a=b"), "Content-Encoding: gzip", content_type=FORM) == 403
+    assert post(agent, "web", "/teams/cut", BO, b"a=b", "X_HTTP_Method_Override: DELETE", content_type=FORM) == 403
+    queries = ["_method=PUT", "_method=PUT&_method=DELETE", ".method=DELETE"]
+    assert [post(agent, "web", f"/teams/cut?{query}", BO, b"a=b", content_type=FORM) for query in queries] == [200, 403, 403]

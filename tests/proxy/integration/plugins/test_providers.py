@@ -44,7 +44,7 @@ KEY_SETS = {
 }
 CLAIMS = {
     "keycloak": {"iss": "https://HOST/realms/REALM", "aud": ["API_NAME", "account"], "sub": "ann", "typ": "Bearer", "azp": "page"},
-    "auth0": {"iss": "https://TENANT.auth0.com/", "aud": ["API_IDENTIFIER", "https://TENANT.auth0.com/userinfo"], "sub": "ann"},
+    "auth0": {"iss": "https://DOMAIN/", "aud": ["API_IDENTIFIER", "https://DOMAIN/userinfo"], "sub": "ann"},
     "firebase": {"iss": "https://securetoken.google.com/PROJECT_ID", "aud": "PROJECT_ID", "sub": "ann", "firebase": {"identities": {}}},
     "entra": {"iss": ENTRA, "aud": "API_CLIENT_ID", "sub": "pairwise", "oid": "ann", "tid": "TENANT_ID", "ver": "2.0", "groups": GROUPS},
     "cognito": {"iss": COGNITO, "client_id": "APP_CLIENT_ID", "sub": "ann", "token_use": "access", "cognito:groups": ["admin"]},
@@ -80,6 +80,34 @@ def test_only_this_applications_tokens_pass(name):
             for claim in ("iss", "aud" if "aud" in claims else "client_id"):
                 assert client.get("/", "web", bearer(claims | {claim: "another"})).status == 401
         assert [seen.header("x-user") for seen in web.requests] == ["ann"]
+
+
+@pytest.mark.parametrize(
+    ("claims", "is_admitted"),
+    [
+        ({"iss": COGNITO.replace("cognito-idp", "issuer-cognito-idp")}, True),
+        ({"aud": "https://api.example.com"}, True),
+        ({"aud": "https://other.example.com"}, False),
+        ({"aud": "APP_CLIENT_ID", "client_id": None, "token_use": "id"}, False),
+    ],
+    ids=["updated issuer", "resource binding", "another resource", "ID token"],
+)
+def test_cognitos_kinds_of_token(claims, is_admitted):
+    plugin = testing.configured(Auth, {"jwt": SHOWN["cognito"]})
+    plugin.checker.set_provider_keys(json.dumps({"keys": KEYS}).encode())
+    present = {name: value for name, value in (CLAIMS["cognito"] | claims).items() if value is not None}
+    result = plugin.on_request(testing.request("/", [bearer(present).split(": ")]))
+    assert isinstance(result, Answer) != is_admitted
+
+
+def test_a_claim_can_be_selected_through_names_with_dots():
+    paths = {"kubernetes.io.pod.name": "X-Pod", "https://shop.example/app.plan": "X-Plan", "a.b.c": "X-C", "sub.x": "X-None"}
+    rules = [{"claims": {"kubernetes.io.namespace": ["shop"]}}]
+    plugin = testing.configured(Auth, {"jwt": {"algorithms": ["HS256"], "secret": SECRET, "claims_to_headers": paths}, "rules": rules})
+    claims = {"kubernetes.io": {"namespace": "shop", "pod": {"name": "web-1"}}, "https://shop.example/app": {"plan": "gold"}}
+    token = jwt.encode({"sub": "ann", "exp": 2**33, "a": {"b.c": 1}, "a.b": {}, **claims}, jwt.Key.load(SECRET, "HS256"))
+    result = plugin.on_request(testing.request("/", {"Authorization": f"Bearer {token}"}))
+    assert result.set_headers == {"X-Pod": "web-1", "X-Plan": "gold", "X-C": "1"}
 
 
 def test_a_redirect_to_another_server_is_followed_without_the_token(tmp_path):
@@ -139,6 +167,7 @@ def test_a_provider_needs_an_issuer_and_an_audience(setting):
     [
         ({"sub": 42, "jti": 7}, {}, True),
         ({"iat": 2**32}, {}, True),
+        ({"sub": "\ud800"}, {}, True),
         ({"client_id": "page"}, {"typ": "at+jwt"}, True),
         ({"aud": "another"}, {}, False),
         ({"sub": ["ann"]}, {}, False),

@@ -84,7 +84,7 @@ def rig(tmp_path):
         yield rig
 
 
-def check_slow_hung_and_dead(rig, release, request_of):
+def check_slow_hung_and_dead(rig, release, request_of, status_on_error=503):
     """The outside service answers `slow` once released, and never answers `hung`."""
     method, target, slow = request_of("slow")
     asked = len(rig.outside.requests)
@@ -104,26 +104,30 @@ def check_slow_hung_and_dead(rig, release, request_of):
     for stop in (rig.outside.close, rig.outside_sidecar.stop):
         stop()
         dead = [rig.begin(way, method, target, **request_of("fine")[2]) for way in rig.ways]
-        assert {future.result() for future in dead} <= {503, 504}
+        assert {future.result() for future in dead} <= {status_on_error, 504}
     assert len(rig.application.requests) == reached + 1
 
 
 def test_authorize(rig):
     release = Event()
+    cookies = ["csrf=; Expires=Thu, 01 Jan 1970 00:00:00 GMT", "visit=1"]
 
     def ext_authz(request):
         user = (request.header("authorization") or "").removeprefix("Bearer ")
         if not user:
-            return response("sign in", 401, [("WWW-Authenticate", "Bearer")])
-        allowed = response("", headers=[("X-User", user), ("X-Other", "1")])
-        return {"slow": [release.wait, allowed], "hung": None}.get(user, allowed)
+            return response("sign in", 401, [("WWW-Authenticate", "Bearer"), *(("Set-Cookie", cookie) for cookie in cookies)])
+        allowed = response("", headers=[("X-User", user), ("X-Other", "1"), ("X-Envoy-Auth-Headers-To-Remove", "X-A, X-Other")])
+        return {"slow": [release.wait, allowed], "hung": None, "broken": response("secret", 500)}.get(user, allowed)
 
     rig.start("authorize", lambda request: stored(f"{request.header('x-user')} {request.header('x-other')}"), authz=ext_authz)
     for client in rig.clients:
         denied = client.get("/a", headers={"X-User": "ann"})
         assert (denied.status_code, denied.text, denied.headers["www-authenticate"]) == (401, "sign in", "Bearer")
+        assert denied.headers.get_list("set-cookie") == cookies
+        failed = client.get("/a", headers={"Authorization": "Bearer broken"})
+        assert (failed.status_code, failed.text) == (403, "")
         for user in ("ann", "bob"):
-            assert client.get("/a", headers={"Authorization": f"Bearer {user}", "X-User": "root"}).text == f"{user} None"
+            assert client.get("/a", headers={"Authorization": f"Bearer {user}", "X-User": "root", "X-Other": "2"}).text == f"{user} None"
         upload = bytes(3_000_000)
         assert client.post("/b?c=d", headers={"Authorization": "Bearer ann", "Host": "shop"}, content=upload).status_code == 200
         assert rig.application.requests[-1].body == upload
@@ -131,7 +135,7 @@ def test_authorize(rig):
         assert (check.method, check.target, check.header("host"), check.header("content-length")) == ("POST", "/b?c=d", "shop", "0")
         assert check.header("x-pilotfish-identity").endswith(SERVER)
     assert rig.outside.connections == 1
-    check_slow_hung_and_dead(rig, release, lambda user: ("POST", "/", {"headers": {"Authorization": f"Bearer {user}"}}))
+    check_slow_hung_and_dead(rig, release, lambda user: ("POST", "/", {"headers": {"Authorization": f"Bearer {user}"}}), 403)
 
 
 def prompt(text):
@@ -303,6 +307,9 @@ def test_meter(rig):
         with httpx.Client(**rig.options(way)) as leaving, leaving.stream("POST", "/hung", headers={"X-Tenant": "bob"}):
             assert metric("tenant_open_requests", tenant="bob") >= 1
     wait_until(lambda: metric("tenant_open_requests") == 0, "all requests to end")
+    for spelling in ("Österreich".encode(), "%C3%96sterreich"):
+        rig.clients[0].post("/", headers={"X-Tenant": spelling})
+    wait_until(lambda: metric("tenant_requests_total", tenant="Österreich") == 2, "both spellings to count")
     rig.application.close()
     assert {client.post("/", headers={"X-Tenant": "eve"}).status_code for client in rig.clients} <= {502, 503}
 

@@ -6,7 +6,7 @@ import pytest
 
 from agent.core.http.head import parse_request_head
 from agent.proxy.http.config import HeaderPolicy
-from agent.proxy.http.forwarding import request_prefix
+from agent.proxy.http.forwarding import HeaderSuffixes, request_prefix
 
 CLAIMS = [b"Forwarded: for=192.0.2.7;proto=https", b"X-Forwarded-Proto: https", b"X-Forwarded-Host: other", b"X-Forwarded-Ssl: on"]
 
@@ -56,3 +56,13 @@ def test_remembered_forwarding_lines_depend_on_all_that_shapes_them():
     fresh = [prefix(HeaderPolicy(), *case) for case in cases]  # another policy empties the memo
     shared = HeaderPolicy()
     assert [prefix(shared, *case) for case in cases * 2] == fresh * 2
+
+
+def test_a_replaced_scheme_is_logged_once_with_its_setting():
+    suffixes, policy, warnings = HeaderSuffixes(), HeaderPolicy(), []
+    suffixes.warn = lambda event, **details: warnings.append(details)
+    for client, scheme in [(b"10.0.0.1", b"https"), (b"1.1.1.1", b"http"), (b"1.1.1.2", b"https"), (b"1.1.1.3", b"https")]:
+        head = parse_request_head(b"GET / HTTP/1.1\r\nHost: web\r\nX-Forwarded-Proto: %b\r\n\r\n" % scheme)
+        suffixes.tail(head, policy, client, https=False, is_last_hop=True)
+    assert [warning["peer"] for warning in warnings] == ["1.1.1.2"]
+    assert "headers.trusted_proxies" in warnings[0]["remedy"]
