@@ -172,6 +172,10 @@ class Exchange(Reply):
             return refusal
         return take_limits(policy.target.limits, self.keyed_head(), self.connection.client, self.path.now, self.record)
 
+    def relayed_for(self) -> RoutePolicy | None:
+        is_relayed = self.policy is not None and self.policy.relays
+        return self.destination.policy if is_relayed and self.destination is not None else None
+
     def keyed_head(self) -> RequestHead:
         """Return the head from which limits and hashes take their keys. It is never sent."""
         return self.head if self.destination is None else self.destination.decision.unstripped(self.head)

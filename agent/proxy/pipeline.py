@@ -29,13 +29,23 @@ from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.plugins.request_run import AwaitedHooks, EndHooks
 from agent.proxy.plugins.response_filter import FilteredResponse
-from agent.proxy.reply import Downstream
+from agent.proxy.plugins.verdict import decode_verdict
+from agent.proxy.reply import Downstream, Relayer
 from agent.proxy.routing.deadline import deadline_of
 from agent.proxy.routing.endpoint import hash_of
 from agent.proxy.routing.keys import hash_source
 from agent.proxy.routing.state_ids import query_session_of
 from agent.proxy.routing.table import RouteTable, RouteTarget
-from agent.proxy.shards.relay import refuse_unless_owner, take_over_client, try_defer, try_relay_on_arrival
+from agent.proxy.shards.relay import (
+    can_send_verdict,
+    refuse_unless_owner,
+    relay,
+    rewritten_target,
+    slot_to_relay,
+    take_over_client,
+    try_defer,
+    try_relay_on_arrival,
+)
 from agent.proxy.sink import Failure
 from agent.proxy.telemetry import counters
 from agent.proxy.telemetry.request_record import RequestRecord, note_lookup
@@ -215,7 +225,7 @@ def run(exchange: Exchange) -> None:
         return
     if exchange.plan.target is None and _try_await_discovery(exchange):
         return
-    if path.owned_shards is not None and try_relay_on_arrival(exchange, path.owned_shards):
+    if path.owned_shards is not None and (_try_follow_verdict(exchange, relayer) or try_relay_on_arrival(exchange, path.owned_shards)):
         return
     if path.plugins.sees_requests:
         _run_plugins(exchange)
@@ -247,7 +257,7 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
     """Follow a plugin's choice or a split, and start any copies. Returns None if the request has been answered."""
     first = first_destination(exchange, policy, decision)
     chosen: str = first.decision.service
-    if policy.target.rewrite is not None:
+    if policy.target.rewrite is not None and not exchange.follows_verdict():
         first.check_rewrite()
         first.origin.decision = first.decision
     destination = first
@@ -258,13 +268,52 @@ def _move(exchange: Exchange, policy: RoutePolicy, decision: Decision | None) ->
     if target.redirect is not None or target.direct is not None:
         _answer_from_route(exchange, first, target)
         return None
+    if first.decision.edits is not None and _try_relay_after_plugins(exchange, first, destination):
+        return None
     refusal = exchange.go_to(destination)
     if refusal is not None:
         exchange.on_failed(refusal)
         return None
-    if first.decision.wants or policy.target.mirrors:
+    if (first.decision.wants or policy.target.mirrors) and not exchange.follows_verdict():
         copy_request(exchange, first, destination, policy.target.mirrors)
     return destination.policy
+
+
+def _try_relay_after_plugins(exchange: Exchange, first: Destination, destination: Destination) -> bool:
+    """Relay a request whose key a plugin has supplied. That precedes the limits, so that they count it once, at its owner."""
+    use, slot = destination.policy.shards, slot_to_relay(exchange, destination)
+    if use is None or slot < 0:
+        return False
+    if can_send_verdict(exchange):  # copies need the plugins too
+        refusal = exchange.limit_body(destination.decision.body_bytes_max)
+        if refusal is not None:
+            exchange.fail(refusal)
+            return True
+        copy_request(exchange, first, destination, first.policy.target.mirrors)
+    relay(exchange, use, slot, destination)
+    return True
+
+
+def _try_follow_verdict(exchange: Exchange, relayer: Relayer | None) -> bool:
+    """Apply the results of a relayer's plugins. Returns False if this agent must run its own."""
+    if relayer is None or not relayer.verdict:
+        return False
+    plan, verdict = exchange.plan, decode_verdict(relayer.verdict)
+    if verdict is not None:
+        decision: Decision = verdict.replay(_hook_input(exchange, {}), exchange.path.plugins.loaded)
+        decision.service = "application"  # the relayer has followed any split
+        _match_again(exchange, decision, decision.service)
+        route = exchange.plan.target
+        if route is not None and rewritten_target(route, exchange.head) == verdict.target:
+            shares = [share for share in route.shares if share.destinations == [decision.service]]
+            if shares:
+                exchange.plan = RequestPlan(shares[0], None)
+            exchange.head = decision.head
+            _route(exchange, decision)
+            return True
+    exchange.plan = plan
+    relayer.verdict = b""
+    return False
 
 
 def _follow_split(exchange: Exchange, first: Destination) -> Destination:
@@ -409,6 +458,8 @@ def _run_plugins(exchange: Exchange) -> None:
     """Run the request hooks, and then the remaining layers. Only an async hook makes that wait."""
     plugins = exchange.path.plugins
     decision = Decision(exchange.head)
+    if exchange.path.owned_shards is not None:
+        decision.edits = []
     state: dict[str, Any] = {}
     exchange.plugin_state = state
     given = _hook_input(exchange, state)
@@ -442,6 +493,8 @@ def _after_waiting(exchange: Exchange, decision: Decision, service: str, table: 
             return
         exchange.plan = _plan_toward(context, exchange.head, target)
     if decision.body is not None and decision.is_body_replaced:
+        if decision.edits is not None and not can_send_verdict(exchange):
+            decision.client_body = exchange.held_body
         exchange.held_body = [decision.body]
     decision.body = None
     _apply_decision(exchange, decision, service)

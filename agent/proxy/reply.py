@@ -38,6 +38,8 @@ class Relayer:
         self.peer = peer
         self.is_ahead = is_ahead
         """Whether this agent's map does not list it, and is older than its own."""
+        self.verdict = b""
+        """The results of its plugins, if it has proved that they are its own (`agent.proxy.plugins.verdict`)."""
 
 
 class Downstream:
@@ -224,7 +226,7 @@ class Reply(ResponseSink):
         self.settle_keep()
         target = self.plan.target
         edits = target.response_edits if target is not None else None
-        if self.path.plugins.response_hooks and not (self.policy is not None and self.policy.relays):
+        if self.path.plugins.response_hooks:
             edits = self.plugin_edits(edits, head.fields)
             if self.over:
                 return
@@ -244,6 +246,9 @@ class Reply(ResponseSink):
 
     def plugin_edits(self, edits: HeaderEdits | None, fields: list[Field]) -> HeaderEdits | None:
         """Merge the route's response edits with the plugins'. If a required plugin fails, this sends an error and ends the exchange."""
+        is_relayed_on_arrival = self.policy is not None and self.policy.relays and self.relayed_for() is None
+        if is_relayed_on_arrival or self.follows_verdict():
+            return edits
         seen = fields if edits is None else edits.apply(fields)
         try:
             own = self.path.plugins.on_response(self._hook_input(seen, self.is_from_cache()))
@@ -252,11 +257,23 @@ class Reply(ResponseSink):
             return edits
         return edits.then(own) if edits is not None else own
 
+    def follows_verdict(self) -> bool:
+        """Whether the plugins run at the instance that has relayed the request here."""
+        relayer = self.connection.relayer
+        return relayer is not None and len(relayer.verdict) > 0
+
+    def relayed_for(self) -> RoutePolicy | None:
+        """Return the application's policy, if the plugins run here for a request that is relayed to its owner."""
+        return None
+
     def _hook_input(self, fields: list[Field], cached: bool) -> HookInput:
-        target = self.plan.target
+        target, policy = self.plan.target, self.policy
+        relayed_for = self.relayed_for()
+        if relayed_for is not None:
+            target, policy = relayed_for.target, relayed_for
         service = target.service if target is not None else ""
-        if self.policy is not None:
-            service = self.policy.cluster.name
+        if policy is not None:
+            service = policy.cluster.name
         route = target.route if target is not None else ""
         state: dict[str, Any] = {} if self.plugin_state is None else self.plugin_state
         given = HookInput(self.head, self.connection.client, service, route, KIND_NAMES[self.listener_context.kind], state)
@@ -271,7 +288,7 @@ class Reply(ResponseSink):
         if target is None or self.head.get(b"origin") is None:
             return []
         fields = target.response_edits.written() if target.response_edits is not None else []
-        if self.path.plugins.response_hooks:
+        if self.path.plugins.response_hooks and not self.follows_verdict():
             try:
                 own = self.path.plugins.on_response(self._hook_input(fields, cached=False))
             except RequiredPluginFault:

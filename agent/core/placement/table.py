@@ -22,12 +22,21 @@ class Shard:
 
 
 class SlotTable:
-    """All slots of one version of a set's map. `ShardMap` explains `keys` and `relayers`."""
+    """All slots of one version of a set's map. `ShardMap` explains `keys`, `relayers` and `relay_keys`."""
 
-    def __init__(self, version: int, shards: list[Shard], keys: str = "decoded", relayers: frozenset[bytes] = frozenset()) -> None:
+    def __init__(
+        self,
+        version: int,
+        shards: list[Shard],
+        keys: str = "decoded",
+        relayers: frozenset[bytes] = frozenset(),
+        relay_keys: tuple[str, ...] = (),
+    ) -> None:
         self.version = version
         self.keys = keys
         self.relayers = relayers
+        self.relay_keys = frozenset([key for key in relay_keys if key])
+        self.has_same_plugins = len({key.partition(":")[0] for key in relay_keys}) == 1
         self.shards = shards
         self.of_slot: list[Shard] = []
         for shard in shards:

@@ -76,6 +76,8 @@ class ShardMap(Struct, frozen=True, omit_defaults=True):
     keys: Keys = "raw"
     relayers: tuple[str, ...] = ()
     """The hosts of all instances, with or without slices, which may relay requests to an owner."""
+    relay_keys: tuple[str, ...] = ()
+    """The `ShardReport.relay_key` of all instances, unless none has one."""
 
     def slices(self) -> tuple[Slice, ...]:
         """Expand the rows into slices with member names."""
@@ -144,4 +146,5 @@ def table_of(shard_map: ShardMap, identity: str) -> SlotTable:
         shards.append(Shard(one.start, one.end, list(one.owners), addresses, one.generation, bool(one.to), identity in one.owners))
     if not shards:
         raise MapError(f"{shard_map.name}: found no slices")
-    return SlotTable(shard_map.version, shards, shard_map.keys, frozenset(host.encode() for host in shard_map.relayers))
+    relayers = frozenset(host.encode() for host in shard_map.relayers)
+    return SlotTable(shard_map.version, shards, shard_map.keys, relayers, shard_map.relay_keys)

@@ -254,6 +254,8 @@ class Sharding:
             "keys": member.requests.keys(),
             **member.rates.report(shards.table),
         }
+        if relay_key := self._agent.path.plugins.seal.key:
+            report["relay_key"] = relay_key
         if routing.mode:
             source = f"the annotation pilotfish.io/shard-mode on {declared.service}" if declared else "application.shards.mode"
             report |= {"mode": routing.mode, "mode_source": source}

@@ -91,6 +91,14 @@ def _with_replaced(head: RequestHead, fields: list[Field], replaced: frozenset[b
     return fresh
 
 
+def _with_body_length(head: RequestHead, length: int) -> RequestHead:
+    """Return the head for a body that replaces the client's."""
+    changed = changed_head(head, [make_field(b"Content-Length", b"%d" % length)], _OF_THE_SENT_BODY)
+    changed.chunked = False
+    changed.content_length = length
+    return changed
+
+
 class Decision:
     """The combined result of all plugins for one request."""
 
@@ -135,6 +143,10 @@ class Decision:
         self.is_body_replaced = False
         self.filters = _NO_FILTERS
         self.body_checks = _NO_CHECKS
+        self.edits: list[tuple[LoadedPlugin, RequestEdit]] | None = None
+        """All edits so far, if the request may yet be relayed to a shard's owner."""
+        self.client_body: list[bytes] | None = None
+        """The body that a plugin has replaced, if that owner would run the plugins again."""
 
     def copy(self) -> Decision:
         other = Decision(self.head)
@@ -163,6 +175,8 @@ class Decision:
         other.is_body_replaced = self.is_body_replaced
         other.filters = self.filters
         other.body_checks = self.body_checks
+        other.edits = self.edits
+        other.client_body = self.client_body
         return other
 
     def for_copy(self, head: RequestHead, *, inherits: bool) -> Decision:
@@ -249,6 +263,8 @@ class Decision:
             raise ValueError(f"chose the service {edit.service!r}, which is not configured")
         if edit.body is not None:
             self._replace_body(edit.body)
+        if self.edits is not None:
+            self.edits = [*self.edits, (entry, edit)]
         if edit.response_filter is not None:
             self.filters = [*self.filters, (entry, edit.response_filter)]
         if edit.body_check is not None:
@@ -305,9 +321,14 @@ class Decision:
             raise ValueError("body: a GET, HEAD, CONNECT or upgrade cannot be given a body")
         self.body = body
         self.is_body_replaced = True
-        self.head = changed_head(self.head, [make_field(b"Content-Length", b"%d" % len(body))], _OF_THE_SENT_BODY)
-        self.head.chunked = False
-        self.head.content_length = len(body)
+        self.head = _with_body_length(self.head, len(body))
+
+    def head_to_relay(self, arrived: RequestHead) -> RequestHead:
+        """Return the head as it has arrived, but for the new body and the filters. The owner makes the other changes itself."""
+        sent = Decision(_with_body_length(arrived, self.head.content_length) if self.is_body_replaced else arrived)
+        if self.filters:
+            sent.ask_for_filterable_response()
+        return sent.head
 
     def ask_for_filterable_response(self) -> None:
         """Remove the range, which could split what a filter looks for, and the encodings that the agent cannot decode."""

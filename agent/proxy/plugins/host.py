@@ -35,6 +35,7 @@ from agent.proxy.plugins.memo import MemoBudget
 from agent.proxy.plugins.recall import find, remember, start_reads, traced
 from agent.proxy.plugins.record import LoadedPlugin, is_required
 from agent.proxy.plugins.status import PluginStatus
+from agent.proxy.plugins.verdict import Seal
 from agent.proxy.plugins.watchdog import Watchdog, cpu_wait_s
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -72,6 +73,7 @@ class PluginHost:
 
     def __init__(self, log: Log, info: Log | None = None) -> None:
         self.loaded: list[LoadedPlugin] = []
+        self.seal = Seal([])
         self.agent_id = ""
         self.request_hooks: tuple[LoadedPlugin, ...] = ()
         self.route_hooks: tuple[LoadedPlugin, ...] = ()
@@ -128,6 +130,7 @@ class PluginHost:
             first, *others = problems
             raise PluginError(first.path, "; ".join([first.message, *map(str, others)]))
         self.loaded = loaded
+        self.seal = Seal([entry.name for entry in loaded])
         self._sort()
 
     def _sort(self) -> None:

@@ -119,10 +119,11 @@ class EndHooks:
 
     def __call__(self) -> None:
         exchange = self._exchange
+        policy = exchange.relayed_for() or exchange.policy
         outcome = Outcome(
             status=exchange.status,
             flag=exchange.flag,
-            service=exchange.policy.cluster.name if exchange.policy is not None else "",
+            service=policy.cluster.name if policy is not None else "",
             cached=exchange.is_from_cache(),
             duration_s=exchange.path.now - exchange.started,
             request_bytes=exchange.body_bytes,

@@ -4,6 +4,7 @@ Agents exchange shard information in the `X-Pilotfish-Shard` header:
 
 - On a request, the key's slot and its generation in the sender's map: ``carts;slot=12;generation=12``.
 - On a relayed request, also the map's version and the client: ``carts;slot=12;generation=12;version=14;client=10.0.0.7;caller=ID;https=1``.
+  If the plugins have run, it ends with ``;token=…;verdict=…`` (`agent.proxy.plugins.verdict`).
 - On a 421 response, the redirect: ``carts;version=14;start=0;end=66;generation=14;owner=10.0.0.2:15006``. The owner is omitted while the
   slice is unassigned.
 - To the application, the fencing token: ``carts;slot=12;generation=12``.
@@ -217,6 +218,8 @@ class ShardHeader:
         self.client: bytes | None = found.get(b"client")
         self.caller = found.get(b"caller", b"").decode("latin-1")
         self.is_https = b"https" in found
+        self.token = found.get(b"token", b"")
+        self.verdict = found.get(b"verdict", b"")
 
 
 def _number(found: dict[bytes, bytes], name: bytes) -> int:

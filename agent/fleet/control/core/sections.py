@@ -151,6 +151,8 @@ class ShardReport(Struct, frozen=True, kw_only=True):
     mode_source: Annotated[str, Meta(max_length=200)] = ""
     canary: Annotated[str, Meta(max_length=200)] = ""
     """The pod's Service, if it gets slices only through a rollout to that."""
+    relay_key: Annotated[str, Meta(max_length=100)] = ""
+    """Lets owners recognize the results of the agent's plugins (`agent.proxy.plugins.verdict`). Empty without plugins."""
 
 
 class AppliedMap(Struct, frozen=True, kw_only=True):

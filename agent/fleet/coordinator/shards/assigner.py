@@ -165,7 +165,10 @@ class ShardsPart(Part):
         """Trigger an evaluation, unless only the agent's load has changed."""
         if event == "reported":
             reports = record.report.shards
-            state = [[name, one.up, one.version, one.busy, one.address, one.mode, one.canary, one.keys] for name, one in reports.items()]
+            state = [
+                [name, one.up, one.version, one.busy, one.address, one.mode, one.canary, one.keys, one.relay_key]
+                for name, one in reports.items()
+            ]
             if state == self._reported.get(record.id, []):
                 return
             self._reported[record.id] = state

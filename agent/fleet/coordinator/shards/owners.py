@@ -63,6 +63,7 @@ def owners(
                 suspects=suspects,
                 canary=report.canary,
                 keys=report.keys,
+                relay_key=report.relay_key,
             )
         elif place is not None and place.address and not record.report.has_arrived:
             member = Member(agent, place.zone, place.address, draining=record.draining)

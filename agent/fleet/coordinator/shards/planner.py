@@ -50,6 +50,7 @@ class Owner(Struct, frozen=True):
     """The version's name, if the owner gets slices only through a rollout."""
     keys: Keys | None = None
     """See `ShardReport`. None until the agent has reported."""
+    relay_key: str = ""
 
     @property
     def is_live(self) -> bool:
@@ -214,7 +215,14 @@ class ShardPlanner:
         hosts = {owner.member.address.rpartition(":")[0].strip("[]") for owner in live}
         relayers = tuple(sorted(hosts))
         found = ShardMap(self.name, policy.mode, version, places, rows, policy.hold, policy.drain, keeps, keys=keys, relayers=relayers)
-        return replace(found, canary=canary, joined=self._joined(), is_default=not self.has_policy)
+        return replace(found, canary=canary, joined=self._joined(), is_default=not self.has_policy, relay_keys=self._relay_keys(live))
+
+    def _relay_keys(self, live: list[Owner]) -> tuple[str, ...]:
+        """The map's keys stay until all owners have reported to this leader."""
+        keys = {owner.relay_key for owner in live if owner.started_at}
+        if self.map is not None and not all(owner.started_at for owner in live):
+            keys.update(self.map.relay_keys or [""])
+        return tuple(sorted(keys)) if any(keys) else ()
 
     # -- versions
 
