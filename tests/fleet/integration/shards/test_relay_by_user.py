@@ -1,6 +1,7 @@
 """A service is sharded by the user that `auth` has verified, and each plugin runs once for a relayed request."""
 
 import json
+from contextlib import ExitStack
 
 import httpx
 import pytest
@@ -10,9 +11,12 @@ from agent.core.http.head import parse_request_head
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.verdict import encode_verdict
 from tests.fleet.integration.shards.test_relay import start_two
+from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.chat_pods import ChatFleet, exchange
 from tests.harness.coordinator.processes import CoordinatorProcess
 from tests.harness.coordinator.signed_in import BY_USER, USERS, plugins, signed_in
+from tests.harness.net.addresses import loopback_address
+from tests.harness.proxy import grpc_server
 from tests.harness.wait import wait_until
 
 APPLICATION = {
@@ -100,3 +104,22 @@ def test_an_owner_with_other_plugins_runs_its_own(tmp_path):
         fleet.wait_for_owners("a", "b")
         user = next(user for user in USERS if fleet.owner(user) == "b")
         wait_until(lambda: call(fleet, open_pod, "POST", "/", {"X-Name": user}).status_code == 401, "the owner's auth to refuse")
+
+
+@pytest.mark.slow
+def test_a_grpc_call_reaches_its_users_owner(tmp_path):
+    _, auth = plugins(tmp_path)
+    with CoordinatorProcess({}) as head, ExitStack() as stack:
+        control = {"coordinators": head.addresses["agents"], "security": {"plaintext": True}}
+        stubs = []
+        for name in ("a", "b"):
+            server = stack.enter_context(grpc_server.GrpcServer(name))
+            config = {"agent": {"id": name}, "control": control, "listen": {"ingress": f"{loopback_address()}:0"}, "plugins": [auth]}
+            agent = stack.enter_context(AgentProcess({**config, "application": {"endpoints": [server.address], "shards": BY_USER}}))
+            stubs.append(stack.enter_context(grpc_server.channel(agent.addresses["ingress"][0])))
+
+        def owners(user):
+            metadata = [("authorization", signed_in(user)["Authorization"])]
+            return tuple(grpc_server.call(stub, "Name", metadata=metadata) for stub in stubs)
+
+        wait_until(lambda: set(map(owners, USERS)) == {(b"a", b"a"), (b"b", b"b")}, "both pods to agree on each owner")
