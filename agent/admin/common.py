@@ -246,6 +246,8 @@ def _totals(counters: ServiceCounters) -> responses.ServiceTotals:
         "flags": counters.flags,
         "retries": counters.retries,
     }
+    if counters.kept_apart:
+        totals["kept_apart"] = counters.kept_apart
     if totals["requests"]:
         totals["p50_ms_at_most"], totals["p99_ms_at_most"] = _quantile_ms(buckets, 0.5), _quantile_ms(buckets, 0.99)
     return totals

@@ -77,7 +77,10 @@ class ServiceRoutes(TypedDict):
 
 
 class ServiceTotals(TypedDict):
-    """A quantile is null above the last bucket, and absent without requests."""
+    """A quantile is null above the last bucket, and absent without requests.
+
+    `kept_apart` counts the responses that the cache did not share, by the header or cookie that prevented it.
+    """
 
     requests: Count
     failed: Count
@@ -86,6 +89,7 @@ class ServiceTotals(TypedDict):
     classes: dict[str, Count]
     flags: dict[str, Count]
     retries: Count
+    kept_apart: NotRequired[dict[str, Count]]
     p50_ms_at_most: NotRequired[float | None]
     p99_ms_at_most: NotRequired[float | None]
 

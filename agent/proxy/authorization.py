@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.core.http.fields import IDENTITY_CHECKED, Field, parse_line
+from agent.core.http.fields import Field, parse_line
 from agent.core.http.head import RequestHead
 from agent.core.identity.config import AuthorizationRule, IdentityConfig
 from agent.core.identity.policy import ANONYMOUS, allows_everything, allows_request, rules_for
@@ -52,7 +52,6 @@ class Peer:
         if self.field is not None:
             fields.append(self.field)
         stamped = head.with_fields(fields)
-        stamped.flags |= IDENTITY_CHECKED
         if self.field is not None:
             stamped.flags |= self.field.flags
         if IDENTITY_HEADER in head.named_by_connection():

@@ -25,7 +25,7 @@ def log_work(request: web.Request, began: float, ended: float) -> None:
 
 @routes.get("/characters")
 async def list_characters(request: web.Request) -> web.Response:
-    return web.json_response(["innkeeper", "minstrel"], headers={"Cache-Control": "max-age=60"})
+    return web.json_response(["innkeeper", "minstrel"], headers={"Cache-Control": "public, max-age=60"})
 
 
 @routes.post("/rooms/{room}/messages")

@@ -62,7 +62,7 @@ class Origin:
                 target = head.split(b" ", 2)[1].decode()
                 self.asked[target] = self.asked.get(target, 0) + 1
                 await asyncio.sleep(LOAD_S)
-                writer.write(b"HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY)
+                writer.write(b"HTTP/1.1 200 OK\r\nCache-Control: public, max-age=600\r\nContent-Length: %d\r\n\r\n" % len(BODY) + BODY)
         except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 

@@ -1,7 +1,7 @@
 """Measures the cache hits of signed-in users beside anonymous ones, in interleaved rounds.
 
 A response belongs to a cookie, or to the user of a token that `auth` checks. Each token's hit is compared with the same request's on an
-agent without the plugin, which ignores the token.
+agent without the plugin, which ignores the token. Visitors with only analytics cookies share the anonymous response.
 """
 
 import argparse
@@ -25,6 +25,9 @@ from loadtest.proxy.verify import wrong_counts
 
 ANONYMOUS: Final = BY_NAME["hit"]
 WITH_COOKIE: Final = Scenario("hit-signed-in", "cache hit for a signed-in user, 1 KiB", "/undeclared/1k", script="signed_in.lua", hit=True)
+WITH_ANALYTICS: Final = Scenario(
+    "hit-analytics", "cache hit with ten analytics cookies, 1 KiB", ANONYMOUS.path, script="analytics.lua", hit=True
+)
 WITH_TOKEN: Final = Scenario("hit-token", "cache hit with a token, 1 KiB", "/public/1k", script="tokens.lua", hit=True)
 USERS: Final = 1000
 """As many as the other scenarios have URLs."""
@@ -98,11 +101,12 @@ def run(options: argparse.Namespace) -> int:
         tokens = {"LOADTEST_TOKENS": str(users.token_file), "LOADTEST_URLS": str(USERS)}
         comparisons = (
             ("a cookie", (Load(plain, ANONYMOUS, {}), Load(plain, WITH_COOKIE, {})), 1.3),
+            ("ten analytics cookies", (Load(plain, ANONYMOUS, {}), Load(plain, WITH_ANALYTICS, {})), 1.3),
             ("a checked token", (Load(plain, WITH_TOKEN, tokens), Load(guarded, WITH_TOKEN, tokens)), 2.0),
         )
         for title, loads, target in comparisons:
             cells, ratio = _compare(loads, upstream, options)
             rows.append((title, *cells, str(target)))
             is_missed |= ratio > target
-    print(markdown(("with", "anonymous hit, µs", "signed-in hit, µs", "ratio (range)", "target"), rows))
+    print(markdown(("with", "anonymous hit, µs", "this hit, µs", "ratio (range)", "target"), rows))
     return int(is_missed)

@@ -19,8 +19,8 @@ from loadtest.proxy.scenarios import BY_NAME
 
 WAYS: Final = {"off": None, "1 %": 0.01, "100 %": 1.0}
 SCENARIOS: Final = ("hit", "forward")
-UNTRACED: Final = {"LOADTEST_TRACE_HEADER": "x-untraced"}
-"""Renames the workload's `traceparent`, whose sampled flag would override the agent's sampling rate."""
+UNTRACED: Final = {"LOADTEST_TRACE_HEADER": "x-trace-id"}
+"""Renames the workload's `traceparent`, whose sampled flag would override the agent's sampling rate, to another neutral header."""
 
 
 def started(directory: Path, upstream: Upstream, sample: float | None, agent_python: str | None, compiled: bool) -> Proxy:

@@ -7,6 +7,8 @@ from msgspec import Meta, Struct
 from agent.core.layered import Layered
 from agent.core.units import Count, Duration, Positive, Size
 
+CookieName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9!#$%&'+.:@^_`|~-]+\*?$")]
+
 
 class CacheStore(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The response store shared by all services."""
@@ -64,6 +66,9 @@ class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     public: bool = False
     """Declares that responses are the same for every caller, so requests with different cookies, keys or identities share them.
     ``private`` and ``no-store`` still apply."""
+    session_cookies: tuple[CookieName, ...] = ()
+    """The only cookies that identify a user. A final ``*`` matches any rest of the name. If empty, every cookie does, except those of known
+    analytics tools and load balancers."""
     negative_ttl: Duration = 0.0
     """TTL for 404, 405, 410, 414 and 501 responses with no explicit lifetime. With 0, heuristic freshness applies."""
     stale_while_revalidate: Duration = 0.0

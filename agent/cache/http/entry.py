@@ -21,6 +21,7 @@ class Entry(Node):
         "fresh_until",
         "hits",
         "host",
+        "is_personal",
         "key",
         "last",
         "last_modified",
@@ -65,6 +66,8 @@ class Entry(Node):
         """The sorted, lower-case Vary names and configured key headers."""
         self.variant = b""
         """The request's normalised values of `vary`."""
+        self.is_personal = False
+        """Whether it belongs to one caller's credentials. Set by the store."""
         self.stored_at = 0.0
         self.request_started_at = 0.0
         """`time.perf_counter` time of the upstream request, compared with the cutoff for missed purges (`CacheStore.mark_stale`)."""

@@ -102,6 +102,7 @@ def full_response_head(head: ResponseHead, length: int) -> ResponseHead:
     whole = ResponseHead(head.minor, fields, head.flags & ~f.CONTENT_RANGE, 200, b"OK")
     whole.content_length = length
     whole.body = LENGTH
+    whole.status_line = b"HTTP/1.1 200 OK"
     return whole
 
 

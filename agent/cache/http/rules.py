@@ -88,6 +88,11 @@ def key_of(service: str, authority: bytes, target: bytes, policy: CachePolicy) -
     return service.encode("utf-8") + separator + authority + target
 
 
+def is_public_key(key: bytes) -> bool:
+    """Return whether `key_of` made the key for a route that is declared public."""
+    return key.partition(b"\x00")[0].rpartition(b" ")[0].endswith(b" public")
+
+
 def may_lookup(head: RequestHead) -> bool:
     """Return whether the request may use the cache: a GET or HEAD without a body, an upgrade or fields listed in Connection.
 

@@ -5,10 +5,11 @@ from typing import Final
 
 from agent.cache.eviction.miss_cost import weighted_cost
 from agent.cache.http.config import CachePolicy
-from agent.cache.http.credentials import CREDENTIALS, IDENTITY
+from agent.cache.http.credentials import CREDENTIALS
 from agent.cache.http.directives import Directives, parse_cache_control, parse_targeted
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import HEURISTIC_STATUSES, Lifetime, initial_age, lifetime_of, stated_lifetime, window
+from agent.cache.http.rules import is_public_key
 from agent.cache.http.vary import variant_of, vary_names
 from agent.core.http import fields as f
 from agent.core.http.dates import format_http_date, parse_http_date
@@ -37,7 +38,7 @@ def tags_of(name: str, value: bytes) -> list[bytes]:
 class Storage:
     """The verdict on a response, with the rule that decided."""
 
-    __slots__ = ("directives", "lifetime", "rule", "section", "store", "targeted", "vary")
+    __slots__ = ("directives", "kept_apart_by", "lifetime", "rule", "section", "store", "targeted", "vary")
 
     def __init__(self, store: bool, rule: str, section: str) -> None:
         self.store = store
@@ -47,6 +48,8 @@ class Storage:
         self.directives: Directives | None = None
         self.targeted: Directives | None = None
         self.vary: tuple[bytes, ...] = ()
+        self.kept_apart_by: list[str] | None = None
+        """The names of the request's credentials, if they keep the response from other callers."""
 
 
 def directives_of(head: ResponseHead) -> Directives:
@@ -54,11 +57,15 @@ def directives_of(head: ResponseHead) -> Directives:
     return parse_cache_control(head.get(b"cache-control") or b"" if head.flags & f.CACHE_CONTROL else b"")
 
 
+def _targeted_of(head: ResponseHead) -> Directives | None:
+    value = head.get(b"cdn-cache-control")
+    return parse_targeted(value) if value is not None else None
+
+
 def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePolicy, now: float) -> Storage:
     """Whether a shared cache stores this response to a GET."""
     directives = directives_of(response)
-    cdn = response.get(b"cdn-cache-control")
-    targeted = parse_targeted(cdn) if cdn is not None else None
+    targeted = _targeted_of(response)
     rules = targeted if targeted is not None else directives
     refusal = _refusal(request, response, rules, policy)
     if refusal is not None:
@@ -78,10 +85,8 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
     stated = stated_lifetime(response, directives, targeted, date)
     if _is_live_event_stream(response, rules, stated):
         return Storage(store=False, rule="event-stream", section="RFC 9111 3")
-    if not (policy.public or rules.public or rules.s_maxage >= 0):
-        owner = _owner_name(request, rules, stated)
-        if owner and owner not in vary:
-            vary = tuple(sorted([*vary, owner]))
+    if not policy.public and not _is_public(rules, stated):
+        vary = tuple(sorted({*vary, CREDENTIALS}))
     verdict = Storage(store=True, rule=lifetime.rule, section=lifetime.section)
     verdict.lifetime = lifetime
     verdict.directives = directives
@@ -95,19 +100,28 @@ def _date_of(response: ResponseHead, received_at: float) -> float:
     return float(date) if date is not None else received_at
 
 
+def _is_offered_for_reuse(rules: Directives, stated: Lifetime | None) -> bool:
+    return stated is not None and stated.seconds > 0.0 and not rules.no_cache
+
+
 def _is_live_event_stream(response: ResponseHead, rules: Directives, stated: Lifetime | None) -> bool:
     """Return whether these are one connection's events. A replay would repeat old ones, and ignore `Last-Event-ID`."""
-    is_offered_for_reuse = stated is not None and stated.seconds > 0.0 and not rules.no_cache
-    return not is_offered_for_reuse and (response.get(b"content-type") or b"").lower().startswith(b"text/event-stream")
+    return not _is_offered_for_reuse(rules, stated) and (response.get(b"content-type") or b"").lower().startswith(b"text/event-stream")
 
 
-def _owner_name(request: RequestHead, rules: Directives, stated: Lifetime | None) -> bytes:
-    """Return the name on which a response that is not public must also vary, or nothing if all callers may share it."""
-    if stated is None or stated.seconds <= 0.0 or rules.no_cache:
-        return CREDENTIALS  # the origin never offered it for reuse
-    if not request.flags & f.CREDENTIAL and (request.get(b"sec-purpose") or b"").startswith(b"prefetch"):
-        return CREDENTIALS  # no client made this request, so it must not stand in for one that would have been signed in
-    return IDENTITY if request.flags & f.IDENTITY_CHECKED else b""
+def _is_public(rules: Directives, stated: Lifetime | None) -> bool:
+    """Return whether the origin offers a response to every caller. `public` is not enough: Express sends it with every download."""
+    return (rules.public or rules.s_maxage >= 0) and _is_offered_for_reuse(rules, stated)
+
+
+def obeys_sharing_rule(entry: Entry) -> bool:
+    """Return whether another agent's entry reaches only the callers that may have it. Release 0.9 shares more than that."""
+    if CREDENTIALS in entry.vary or is_public_key(entry.key):
+        return True
+    response = ResponseHead(1, entry.fields, f.CACHE_CONTROL, entry.status, entry.reason)
+    directives = directives_of(response)
+    targeted = _targeted_of(response)
+    return _is_public(targeted or directives, stated_lifetime(response, directives, targeted, _date_of(response, entry.stored_at)))
 
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:
@@ -151,7 +165,7 @@ def make_entry(
         # A recipient adds the time of receipt to a response without Date (RFC 9110 section 6.6.1).
         entry.fields.append(f.make_field(b"Date", format_http_date(int(received_at))))
     entry.vary = storage.vary
-    entry.variant = variant_of(storage.vary, request) if storage.vary else b""
+    entry.variant = variant_of(storage.vary, request, policy) if storage.vary else b""
     _set_times(entry, response, policy, requested_at, received_at, rules, lifetime)
     entry.etag = response.get(b"etag") or b""
     entry.last_modified = response.get(b"last-modified") or b""

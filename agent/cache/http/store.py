@@ -6,19 +6,21 @@ from typing import Final
 from agent.cache.eviction import make_policy
 from agent.cache.eviction.base import Policy
 from agent.cache.http.bookkeeping import PartStats, Sweep, TagIndex
+from agent.cache.http.config import CachePolicy
 from agent.cache.http.cost import cost_bytes
-from agent.cache.http.credentials import CREDENTIALS
+from agent.cache.http.credentials import ANONYMOUS, CREDENTIALS, is_personal
 from agent.cache.http.entry import Entry
 from agent.cache.http.partial_content import part_key
+from agent.cache.http.personal import PersonalCopies
 from agent.cache.http.purge_watermarks import PurgeWatermarks
 from agent.cache.http.vary import variant_of
 from agent.cache.statuses import CacheStatus
 from agent.core.http.head import RequestHead
 
 VARIANTS_MAX: Final = 64
-"""Maximum variants per key. Responses that vary more, as on Cookie or User-Agent, are not worth the space."""
+"""Maximum shared variants per key. Responses that vary more, as on User-Agent, are not worth the space."""
 USERS_MAX: Final = 4_096
-"""The maximum instead for a key whose responses belong to the credentials that fetched them."""
+"""Maximum personal copies per key."""
 FILLING_SHARE: Final = 4
 EVERY_FILL: Final = b"*"
 """The purge name of all fills in flight, whose tags are not known yet."""
@@ -27,7 +29,7 @@ EVERY_FILL: Final = b"*"
 class Slot:
     """All stored responses of one primary key."""
 
-    __slots__ = ("entry", "key", "variants", "vary")
+    __slots__ = ("anonymous", "entry", "key", "variants", "vary")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
@@ -36,14 +38,24 @@ class Slot:
         self.entry: Entry | None = None
         """The only entry, if the response has no Vary."""
         self.variants: dict[bytes, Entry] = {}
+        self.anonymous: Entry | None = None
+        """The variant for requests without credentials, if nothing else varies. It spares the most common hit a search."""
+
+    def select(self, head: RequestHead, policy: CachePolicy) -> Entry | None:
+        return self.variants.get(variant_of(self.vary, head, policy)) if self.vary else self.entry
+
+    def entries(self) -> list[Entry]:
+        return [self.entry] if self.entry is not None else list(self.variants.values())
 
 
 class CacheStore:
     """A size-bounded response store with a pluggable eviction policy.
 
     A key's `Slot` holds its variants, and further indexes find entries for purges. `put` tells the policy of an entry, and unlinks those
-    that the policy evicts. A purge's caller also raises a watermark in `purges`, so that a fill which began at an earlier `epoch` learns
-    from `purged_since` that it must not be stored.
+    that the policy evicts. Personal copies have a policy of their own, whose capacity is the room that the shared entries leave.
+
+    A purge's caller also raises a watermark in `purges`, so that a fill which began at an earlier `epoch` learns from `purged_since` that
+    it must not be stored.
     """
 
     def __init__(self, size_bytes: int, policy: str = "adaptive", object_bytes_max: int = 8 * 1024 * 1024) -> None:
@@ -53,6 +65,7 @@ class CacheStore:
         """Bytes buffered by in-flight fills, in addition to `size_bytes`."""
         self.policy_name = policy
         self.policy: Policy = make_policy(policy, size_bytes)
+        self._personal = PersonalCopies(size_bytes)
         self.slots: dict[bytes, Slot] = {}
         self.count = 0
         self.parts = 0
@@ -76,7 +89,7 @@ class CacheStore:
 
     @property
     def used_bytes(self) -> int:
-        return self.policy.used
+        return self.policy.used + self._personal.used
 
     @property
     def filling_max(self) -> int:
@@ -88,15 +101,16 @@ class CacheStore:
     def find(self, key: bytes) -> Slot | None:
         return self.slots.get(key)
 
-    def find_part(self, key: bytes, head: RequestHead) -> Entry | None:
+    def find_part(self, key: bytes, head: RequestHead, policy: CachePolicy) -> Entry | None:
         """The stored part of the representation that the request selects."""
         slot = self.slots.get(part_key(key))
-        if slot is None:
-            return None
-        return slot.variants.get(variant_of(slot.vary, head)) if slot.vary else slot.entry
+        return slot.select(head, policy) if slot is not None else None
 
     def on_hit(self, entry: Entry) -> None:
-        self.policy.hit(entry)
+        if entry.is_personal:
+            self._personal.hit(entry)
+        else:
+            self.policy.hit(entry)
 
     def apply_stale_marks(self, entry: Entry) -> None:
         """Lazily apply `mark_stale` to an entry. Call this before checking its freshness."""
@@ -108,28 +122,31 @@ class CacheStore:
     # -- changes
 
     def put(self, entry: Entry) -> bool:
-        """Store an entry, replacing any with the same key and variant. Returns False if it is too large."""
+        """Store an entry, replacing any with the same key and variant. Returns False if it is too large, or not worth a personal copy."""
         stats = self._stats(entry.service)
         entry.size = cost_bytes(entry)
+        entry.is_personal = is_personal(entry.vary, entry.variant)
         slot = self.slots.get(entry.key)
-        if slot is not None:
+        if slot is not None and slot.vary == entry.vary:
             old = slot.variants.get(entry.variant) if entry.vary else slot.entry
             if old is not None:
                 self.remove(old)
-            if slot.vary != entry.vary:
-                self._drop_slot(slot)
-            elif len(slot.variants) >= (USERS_MAX if CREDENTIALS in slot.vary else VARIANTS_MAX):
-                self.remove(next(iter(slot.variants.values())))
-            slot = self.slots.get(entry.key)
+        if entry.is_personal and not self._admits_personal(entry, slot):
+            return False
+        if slot is not None:
+            self._make_room_in(slot, entry)
         if entry.length > self.object_bytes_max or entry.size > self.size_bytes:
             stats.rejected += 1
             return False
+        slot = self.slots.get(entry.key)
         if slot is None:
             slot = Slot(entry.key)
             self.slots[entry.key] = slot
         slot.vary = entry.vary
         if entry.vary:
             slot.variants[entry.variant] = entry
+            if entry.variant == ANONYMOUS and entry.vary[0] == CREDENTIALS:
+                slot.anonymous = entry
         else:
             slot.entry = entry
         self._index(entry)
@@ -139,9 +156,38 @@ class CacheStore:
         stats.entries += 1
         stats.bytes += entry.size
         stats.inserts += 1
-        for evicted in self.policy.insert(entry):
+        for evicted in self._policy_of(entry).insert(entry):
             self._evicted(evicted)
+        self._fit_personal()
         return entry.queue != 0
+
+    def _admits_personal(self, entry: Entry, slot: Slot | None) -> bool:
+        if not self._personal.is_likely_to_return(entry.variant, self.size_bytes) or entry.size > self._personal.capacity:
+            return False
+        if slot is None or slot.vary == entry.vary:
+            return True
+        return all(other.is_personal or other.fresh_until <= entry.stored_at for other in slot.entries())
+
+    def _make_room_in(self, slot: Slot, entry: Entry) -> None:
+        """Remove the variants that cannot stay beside the entry."""
+        limit = USERS_MAX if entry.is_personal else VARIANTS_MAX
+        if slot.vary != entry.vary:
+            for other in slot.entries():
+                self.remove(other)
+        elif len(slot.variants) >= limit:
+            alike = [other for other in slot.variants.values() if other.is_personal == entry.is_personal]
+            if len(alike) >= limit:
+                self.remove(alike[0])
+
+    def _policy_of(self, entry: Entry) -> Policy:
+        return self._personal if entry.is_personal else self.policy
+
+    def _fit_personal(self) -> None:
+        room = self.size_bytes - self.policy.used
+        self._personal.capacity = room
+        if self._personal.used > room:
+            for evicted in self._personal.resize(room):
+                self._evicted(evicted)
 
     def _evicted(self, node: object) -> None:
         assert isinstance(node, Entry)
@@ -152,15 +198,10 @@ class CacheStore:
         """Remove an entry. Returns False if it is not stored."""
         if not entry.queue:
             return False
-        self.policy.remove(entry)
+        self._policy_of(entry).remove(entry)
         self._unlink(entry)
+        self._fit_personal()
         return True
-
-    def _drop_slot(self, slot: Slot) -> None:
-        if slot.entry is not None:
-            self.remove(slot.entry)
-        for variant in list(slot.variants.values()):
-            self.remove(variant)
 
     def _unlink(self, entry: Entry) -> None:
         slot = self.slots.get(entry.key)
@@ -169,6 +210,8 @@ class CacheStore:
                 slot.entry = None
             elif slot.variants.get(entry.variant) is entry:
                 del slot.variants[entry.variant]
+                if slot.anonymous is entry:
+                    slot.anonymous = None
             if slot.entry is None and not slot.variants:
                 del self.slots[entry.key]
         self.count -= 1
@@ -221,6 +264,7 @@ class CacheStore:
         self.object_bytes_max = min(object_bytes_max, size_bytes)
         for evicted in self.policy.resize(size_bytes):
             self._evicted(evicted)
+        self._fit_personal()
 
     def sweep(self, now: float, budget: int = 200) -> int:
         """Examine up to `budget` keys, remove entries that can never be used again, and return their number."""
@@ -229,8 +273,8 @@ class CacheStore:
             slot = self.slots.get(key)
             if slot is None:
                 continue
-            for entry in [slot.entry, *slot.variants.values()]:
-                if entry is not None and _useless(entry, now):
+            for entry in slot.entries():
+                if _useless(entry, now):
                     self.remove(entry)
                     dropped += 1
         return dropped
@@ -303,9 +347,7 @@ class CacheStore:
 
     def _of_key(self, key: bytes) -> list[Entry]:
         slot = self.slots.get(key)
-        if slot is None:
-            return []
-        return ([slot.entry] if slot.entry is not None else []) + list(slot.variants.values())
+        return slot.entries() if slot is not None else []
 
     def of_host(self, host: bytes) -> list[Entry]:
         targets = self._hosts.get(host.lower())

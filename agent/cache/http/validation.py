@@ -58,14 +58,23 @@ def update_from_head(
     return _updated(entry, response, request, policy, requested_at, received_at)
 
 
+def _updating_fields(response: ResponseHead) -> list[Field]:
+    named = response.connection_options() if response.flags & f.CONNECTION else frozenset()
+    dropped = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.VIA | f.CACHE_STATUS
+    return [
+        field for field in response.fields if field.name not in _KEPT_ON_UPDATE and not field.flags & dropped and field.name not in named
+    ]
+
+
+def fields_for_requester(response: ResponseHead) -> list[Field]:
+    """Return the fields that the client who caused this response must receive, also with a stored body or a 304."""
+    return [field for field in _updating_fields(response) if not field.flags & (f.AGE | f.TRAILER)]
+
+
 def _updated(
     entry: Entry, response: ResponseHead, request: RequestHead, policy: CachePolicy, requested_at: float, received_at: float
 ) -> Entry | None:
-    named = response.connection_options() if response.flags & f.CONNECTION else frozenset()
-    dropped = f.CONNECTION | f.HOP | f.TRANSFER_ENCODING | f.CONTENT_LENGTH | f.VIA | f.CACHE_STATUS
-    fresh = [
-        field for field in response.fields if field.name not in _KEPT_ON_UPDATE and not field.flags & dropped and field.name not in named
-    ]
+    fresh = _updating_fields(response)
     names = {field.name for field in fresh}
     names.add(b"date")  # the stored Date is outdated even if the new response has none
     kept = [field for field in entry.fields if field.name not in names]

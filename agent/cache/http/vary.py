@@ -25,7 +25,7 @@ def vary_names(head: ResponseHead, policy: CachePolicy) -> tuple[bytes, ...] | N
     return tuple(sorted(names))
 
 
-def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
+def variant_of(vary: tuple[bytes, ...], head: RequestHead, policy: CachePolicy) -> bytes:
     """Return the normalized values of the request's `vary` fields.
 
     Whitespace around commas is removed and repeated lines are joined. Accept, Accept-Encoding, Accept-Language and Accept-Charset also
@@ -34,7 +34,7 @@ def variant_of(vary: tuple[bytes, ...], head: RequestHead) -> bytes:
     parts = []
     for name in vary:
         if name == CREDENTIALS:
-            parts.append(credentials_of(head))
+            parts.append(credentials_of(head, policy))
             continue
         value = head.get(name)
         if value is None:

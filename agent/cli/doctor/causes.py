@@ -1,8 +1,10 @@
 """Rules that turn collected diagnostics into findings, most severe first."""
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from agent.cache.http.credentials import how_to_share
 from agent.cache.peers.channel import LINKS_MAX
 from agent.cli.agent_status import AgentStatus
 from agent.cli.doctor import dependencies
@@ -17,6 +19,9 @@ LAG_S: Final = 0.05
 FLAGGED_SHARE: Final = 0.01
 """Agent-generated responses are reported above this fraction of a service's requests."""
 HIT_RATIO_LOW: Final = 0.5
+KEPT_APART_SHARE: Final = 0.1
+"""A credential is reported above this fraction of a service's misses."""
+CREDENTIALS_SHOWN: Final = 5
 SKEW_S: Final = 0.5
 RPC_SKEW_MAX_S: Final = 30.0
 """Members reject each other's requests beyond this clock skew."""
@@ -176,8 +181,14 @@ def _responses(status: AgentStatus) -> Iterator[Finding]:
         hits = outcomes.get("hit", 0) + outcomes.get("stale", 0)
         lookups = hits + outcomes.get("miss", 0) + outcomes.get("revalidated", 0)
         if lookups >= 1000 and hits < HIT_RATIO_LOW * lookups:
-            text = f"{name}: the cache hit ratio is {hits / lookups:.0%}"
-            yield warning(text, "`pilotfish why URL` says why a response is not stored; Vary and Set-Cookie are the usual reasons")
+            yield _low_hit_ratio(f"{name}: the cache hit ratio is {hits / lookups:.0%}", row.get("kept_apart", {}), lookups - hits)
+
+
+def _low_hit_ratio(text: str, kept_apart: dict[str, int], misses: int) -> Finding:
+    names = [name for name, count in Counter(kept_apart).most_common(CREDENTIALS_SHOWN) if count > KEPT_APART_SHARE * misses]
+    if names:
+        return warning(f"{text}, and responses are kept apart by {', '.join(names)}", how_to_share(names))
+    return warning(text, "`pilotfish why URL` says why a response is not stored; Set-Cookie and a missing lifetime are the usual reasons")
 
 
 def _unmatched(found: Found) -> Iterator[Finding]:

@@ -55,8 +55,6 @@ PROXY_ONLY: Final = 1 << 34
 """A header that servers accept only from a trusted address (`agent.core.http.proxy_only`)."""
 CREDENTIAL: Final = 1 << 35
 """A request header that may identify the caller: any that `agent.core.http.neutral_headers` does not list."""
-IDENTITY_CHECKED: Final = 1 << 36
-"""Set on a head, not by a field: the listener uses mTLS, so X-Pilotfish-Identity is verified, and so is its absence."""
 SITE: Final = FORWARDED | PROXY_ONLY
 """The headers from which a server may learn its public URL."""
 

@@ -136,6 +136,7 @@ class RequestHead(Head):
         "authority",
         "chunked",
         "credentials",
+        "credentials_policy",
         "grpc",
         "host",
         "http2",
@@ -174,7 +175,8 @@ class RequestHead(Head):
         """The constant part of the upstream head, serialized for `prefix_client`. Invalidated together with `memo`."""
         self.prefix_client = b""
         self.credentials = b""
-        """The memo of `agent.cache.http.credentials.credentials_of`."""
+        """The memo of `agent.cache.http.credentials.credentials_of`, valid under `credentials_policy`."""
+        self.credentials_policy: object = None
 
     def with_fields(self, fields: list[Field]) -> RequestHead:
         """A copy with other fields, which must have the same flags. Nothing memoised is copied."""

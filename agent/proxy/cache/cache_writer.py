@@ -72,7 +72,7 @@ class CacheWriter:
         if entry.first >= 0:
             if not is_exact(entry) and not self.framed:
                 return  # the body may have been truncated
-            stored = store.find_part(self.key, self.head)
+            stored = store.find_part(self.key, self.head, self.policy.cache)
             if stored is not None and joinable(stored, entry) and stored.length + entry.length <= store.object_bytes_max:
                 join(stored, entry)
             if promote_to_full(entry, self.key) and stored is not None:

@@ -6,11 +6,11 @@ Hit-for-pass remembers keys with uncacheable responses, so that their requests a
 from collections import OrderedDict
 from typing import Final
 
+from agent.cache.http.credentials import CREDENTIALS, VARY_COOKIE, credential_names
 from agent.cache.http.invalidation import invalidated_targets
 from agent.cache.http.rules import key_of, site_key_suffix
 from agent.cache.http.storability import Storage, decide_storage, directives_of
 from agent.cache.http.validation import update_from_head
-from agent.cache.http.vary import variant_of
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead, ResponseHead
 from agent.core.http.parse_cache import digest_if_long
@@ -50,6 +50,11 @@ def passes_now(passes: OrderedDict[bytes, float], flight: bytes, now: float) -> 
     return False
 
 
+def personal_mark(key: bytes) -> bytes:
+    """Return the hit-for-pass name that marks a key's responses as personal while none is stored to show it."""
+    return key + b"\x00" + CREDENTIALS
+
+
 def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, flight: bytes) -> Storage:
     """Handle the response to a hit-for-pass request. A cacheable response re-enables coalescing for its key."""
     now = path.wall()
@@ -79,7 +84,18 @@ def storage_of(path: DataPath, policy: RoutePolicy, head: RequestHead, response:
     if decision.store and plugins.store_hooks and lifetime is not None:
         if not plugins.may_store(policy.cluster.name, head.authority, head.target, response.status, lifetime.seconds):
             return Storage(store=False, rule="plugin", section="configuration plugins")
+    if head.flags & f.CREDENTIAL:
+        decision.kept_apart_by = _kept_apart_by(head, decision, policy)
+        policy.counters.count_kept_apart(decision.kept_apart_by)
     return decision
+
+
+def _kept_apart_by(head: RequestHead, decision: Storage, policy: RoutePolicy) -> list[str]:
+    is_personal = CREDENTIALS in decision.vary or decision.rule == "authorization"
+    names = credential_names(head, policy.cache) if is_personal else []
+    if head.flags & f.COOKIE and b"cookie" in decision.vary:
+        names.append(VARY_COOKIE)
+    return names
 
 
 def after_response(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, key: bytes) -> None:
@@ -109,7 +125,7 @@ def _refresh(path: DataPath, policy: RoutePolicy, head: RequestHead, response: R
     slot = path.store.find(key)
     if slot is None or response.status != 200:
         return
-    entry = slot.variants.get(variant_of(slot.vary, head)) if slot.vary else slot.entry
+    entry = slot.select(head, policy.cache)
     if entry is None:
         return
     now = path.wall()

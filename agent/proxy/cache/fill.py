@@ -11,12 +11,11 @@ from agent.cache.http.entry import Entry
 from agent.cache.http.partial_content import completed, completes
 from agent.cache.http.rules import HIT, evaluate, may_serve_stale_on_error
 from agent.cache.http.storability import Storage, make_entry, unshared_fields
-from agent.cache.http.validation import merge_304
-from agent.cache.http.vary import variant_of
-from agent.core.http.fields import Field
+from agent.cache.http.validation import fields_for_requester, merge_304
+from agent.core.http.fields import CONDITIONAL, SET_COOKIE, Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
 from agent.core.http.parse_cache import digest_if_long
-from agent.proxy.cache.effects import note_pass, predicts_uncacheable, storage_of
+from agent.proxy.cache.effects import note_pass, personal_mark, predicts_uncacheable, storage_of
 from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight, ReleaseGate
 from agent.proxy.cache.serve import serve_entry
 from agent.proxy.exchange import Exchange
@@ -51,8 +50,10 @@ class Fill(Flight):
             if head.status == 304:
                 self._on_validated(stale, head, now)
                 return
-            if head.status >= 500 and self._serve_stale(stale, now, head.status, answered=True):
-                return
+            if head.status >= 500:
+                self.unshared = [field for field in head.fields if field.flags & SET_COOKIE]
+                if self._serve_stale(stale, now, head.status, answered=True):
+                    return
         decision = storage_of(self.path, self.policy, self.head, head, now)
         self._record_decision(decision)
         if decision.store:
@@ -65,7 +66,8 @@ class Fill(Flight):
         entry = make_entry(self.key, policy.cluster.name, self.head, head, policy.cache, self.requested_at, now, decision)
         entry.request_started_at = self.request_started_at
         self.entry = entry
-        self.unshared = unshared_fields(head, decision, policy.cache)
+        may_get_304 = self.head.flags & CONDITIONAL != 0
+        self.unshared = fields_for_requester(head) if may_get_304 else unshared_fields(head, decision, policy.cache)
         self.length = head.content_length if head.body == LENGTH else 0 if head.body == NO_BODY else -1
         if self.length > self.path.store.object_bytes_max:
             self.storing = False
@@ -86,8 +88,7 @@ class Fill(Flight):
         readers, self.readers = self.readers, []
         mismatched = []
         for reader in readers:
-            other_variant = bool(entry.vary) and variant_of(entry.vary, reader.head) != entry.variant
-            if other_variant or evaluate(entry, reader.head, now).kind != HIT:
+            if not self._selects(reader, entry) or evaluate(entry, reader.head, now).kind != HIT:
                 mismatched.append(reader)
             else:
                 reader.source = None
@@ -98,20 +99,25 @@ class Fill(Flight):
         return True
 
     def _on_remainder(self, part: Entry, head: ResponseHead, now: float) -> None:
-        """Combine a stored partial response with its remainder, or else refetch the full response (RFC 9111 section 3.4)."""
-        if completes(part, head) and not self._purged():
-            whole = completed(part, head)
-            decision = storage_of(self.path, self.policy, self.head, whole, now)
-            self._record_decision(decision)
-            if decision.store:
-                entry = self._begin(whole, decision, now)
-                if part.first == 0:
-                    entry.body = list(part.body)
-                    self.total = part.length
-                else:
-                    self.tail = part.body
-                self._start_readers(entry, now, head.status)
-                return
+        """Combine a stored partial response with its remainder (RFC 9111 section 3.4)."""
+        if not completes(part, head):
+            self._refetch_without(part)
+            return
+        whole = completed(part, head)
+        decision = storage_of(self.path, self.policy, self.head, whole, now)
+        self._record_decision(decision)
+        if part.first > 0:
+            self.tail = part.body
+        if decision.store:
+            self._start_readers(self._begin(whole, decision, now), now, head.status)
+        else:
+            self._pass_on(whole, part, now, decision.rule)
+        if part.first == 0:
+            for piece in part.body:
+                self.on_body(piece)
+
+    def _refetch_without(self, part: Entry) -> None:
+        """Recover from an origin that broke the rules of If-Range, whose response can answer no client."""
         self.path.store.remove(part)
         forward = self.forward
         self.forward = None
@@ -129,33 +135,58 @@ class Fill(Flight):
     def _on_validated(self, stale: Entry, head: ResponseHead, now: float) -> None:
         merged = merge_304(stale, head, self.head, self.policy.cache, self.requested_at, now)
         if merged is None:
-            # The 304's validator does not match the stored one: drop the entry and refetch unconditionally.
-            self.path.store.remove(stale)
-            self.stale = None
-            self.forward = None
-            self.leaver.refetch(self)
+            self._serve_once(stale, head, now)
             return
         merged.request_started_at = self.request_started_at
         if self._purged():
             self.path.store.remove(stale)
             self._lost(unshared=False)
         else:
-            self.path.store.put(merged)
-            self._kept(merged)
+            self._store(merged)
         self.state = DONE
         self._close_to_readers()
         value = cache_status.forwarded(b"stale", 304, stored=True, joined=False)
         readers, self.readers = self.readers, []
         mismatched = []
         for reader in readers:
-            if reader is not self.leader and merged.vary and variant_of(merged.vary, reader.head) != merged.variant:
+            if reader is not self.leader and not self._selects(reader, merged):
                 mismatched.append(reader)
                 continue
             reader.source = None
             reader.outcome = counters.REVALIDATED
-            serve_entry(reader, merged, now, value if reader is self.leader else cache_status.collapsed(value))
+            if reader is self.leader:
+                serve_entry(reader, merged, now, value, fields_for_requester(head))
+            else:
+                serve_entry(reader, merged, now, cache_status.collapsed(value))
         if mismatched:
             self._release_mismatched(mismatched, merged)
+
+    def _serve_once(self, stale: Entry, head: ResponseHead, now: float) -> None:
+        """Give the leader the stored body with the fields of a 304 that forbids storing, and release the other readers."""
+        self.path.store.remove(stale)
+        self.state = DONE
+        self._close_to_readers()
+        self._lost(unshared=True)
+        leader = self.leader
+        others = [reader for reader in self.readers if reader is not leader]
+        self.readers = []
+        if leader is not None:
+            leader.source = None
+            leader.outcome = counters.REVALIDATED
+            stale.age_base = now
+            serve_entry(leader, stale, now, cache_status.forwarded(b"stale", 304, stored=False, joined=False), fields_for_requester(head))
+        if others:
+            ReleaseGate(self.leaver, others).open()
+
+    def _store(self, entry: Entry) -> bool:
+        """Store and publish an entry, and return whether it was stored. A personal copy that is not worth storing goes nowhere."""
+        is_stored = self.path.store.put(entry)
+        if is_stored or not entry.is_personal:
+            self._kept(entry)
+        else:
+            note_pass(self.path.hit_for_pass, personal_mark(self.key), self.path.wall(), 200)
+            self._lost(unshared=True)
+        return is_stored
 
     def _serve_stale(self, stale: Entry, now: float, status: int, *, answered: bool) -> bool:
         """Serve the stale entry to each reader that accepts it. Returns True if no reader is left to receive the error."""
@@ -168,7 +199,7 @@ class Fill(Flight):
             reader.source = None
             reader.outcome = counters.STALE
             self.policy.counters.stale_served += 1
-            serve_entry(reader, stale, now, cache_status.stale(stale, now, status))
+            serve_entry(reader, stale, now, cache_status.stale(stale, now, status), self.unshared if reader is self.leader else None)
         if self.leader in served:
             self.leader = self._reader_with_same_credentials()
         if self.readers:
@@ -179,9 +210,9 @@ class Fill(Flight):
 
     def _reader_with_same_credentials(self) -> Exchange | None:
         """Return a reader that may receive an unshareable response in the leader's place."""
-        credentials = credentials_of(self.head)
+        credentials = credentials_of(self.head, self.policy.cache)
         for reader in self.readers:
-            if credentials_of(reader.head) == credentials:
+            if credentials_of(reader.head, self.policy.cache) == credentials:
                 return reader
         return None
 
@@ -201,7 +232,7 @@ class Fill(Flight):
         self.status_value = cache_status.forwarded(self.fwd, status, self.storing, joined=False)
         mismatched = []
         for reader in list(self.readers):
-            if reader is not self.leader and entry.vary and variant_of(entry.vary, reader.head) != entry.variant:
+            if reader is not self.leader and not self._selects(reader, entry):
                 mismatched.append(reader)
             elif not reader.over:
                 self._start(reader, entry, collapsed=reader is not self.leader)
@@ -270,6 +301,8 @@ class Fill(Flight):
             if leader is not None:
                 self.leader = None
                 leader.source = None
+                for piece in self.tail:
+                    leader.send_piece(piece)
                 leader.send_end(trailers)
             return
         if self.state == DONE:  # a revalidation, whose readers were already served
@@ -287,10 +320,9 @@ class Fill(Flight):
         if self.storing and not self._purged():
             self.path.hit_for_pass.pop(digest_if_long(self.flight), None)
             store = self.path.store
-            if store.put(entry):
+            if self._store(entry):
                 self.policy.counters.stored += 1
-            self._kept(entry)
-            part = store.find_part(self.key, self.head) if store.parts else None
+            part = store.find_part(self.key, self.head, self.policy.cache) if store.parts else None
             if part is not None:
                 store.remove(part)
         else:

@@ -41,7 +41,7 @@ class WaiterDispatcher:
         raise NotImplementedError
 
     def refetch(self, fill: Source) -> None:
-        """Repeat a fill's request without the stored validators."""
+        """Repeat a fill's request for the whole response."""
         raise NotImplementedError
 
 
@@ -110,7 +110,7 @@ class Flight(Source):
         self.request_started_at = path.now
         self.epoch = path.store.epoch
         self.unshared: list[Field] = []
-        """Response headers that only the leader receives."""
+        """Response headers that the leader receives whether or not they are stored."""
         self.timer: Any = None
         self.watchdog: TimerHandle | None = None
         self.fwd = b"uri-miss"
@@ -136,7 +136,7 @@ class Flight(Source):
         self.watch()
         if self.state == STREAMING:
             entry = self.entry
-            if entry is None or (entry.vary and variant_of(entry.vary, exchange.head) != entry.variant):
+            if entry is None or not self._selects(exchange, entry):
                 return False
             if entry.no_cache:  # the response predates this request, which must reach the origin (RFC 9111 section 5.2.2.4)
                 return False
@@ -151,6 +151,9 @@ class Flight(Source):
         if self.timer is None and self.policy.cache.wait_timeout > 0.0:
             self.timer = self.path.loop.call_later(self.policy.cache.wait_timeout, self._on_wait_timeout)
         return True
+
+    def _selects(self, reader: Exchange, entry: Entry) -> bool:
+        return not entry.vary or variant_of(entry.vary, reader.head, self.policy.cache) == entry.variant
 
     def reader_left(self, exchange: Exchange) -> None:
         if exchange in self.readers:

@@ -2,7 +2,7 @@
 
 from agent.cache.http.cost import WIRE_BODY_MAX
 from agent.cache.http.credentials import CREDENTIALS, credentials_of
-from agent.core.http.fields import AUTHORIZATION, REQUEST_ID
+from agent.core.http.fields import AUTHORIZATION, CREDENTIAL, REQUEST_ID
 from agent.core.http.head import RequestHead
 from agent.proxy.cache.serve import hit_wire
 from agent.proxy.listener_context import INGRESS, RequestPlan
@@ -20,11 +20,13 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
     slot = store.find(plan.key)
     if slot is None:
         return False
+    policy = plan.policy
     entry = slot.entry
     if entry is None:
-        if len(slot.vary) != 1 or slot.vary[0] != CREDENTIALS:
-            return False
-        entry = slot.variants.get(credentials_of(head))
+        if not head.flags & CREDENTIAL:
+            entry = slot.anonymous
+        elif policy is not None and len(slot.vary) == 1 and slot.vary[0] == CREDENTIALS:
+            entry = slot.variants.get(credentials_of(head, policy.cache))
         if entry is None:
             return False
     now = path.wall()
@@ -42,7 +44,6 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         connection.transport.writelines([wire, *entry.body])
     store.on_hit(entry)
     entry.hits += 1
-    policy = plan.policy
     if policy is None:
         return True
     counters = policy.counters
@@ -67,7 +68,8 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         record.outcome = HIT
         record.elapsed_s = elapsed
         note_lookup(record, started, "fresh", "RFC 9111 4.2", now - entry.age_base, entry.fresh_until - now)
-        record.is_personal = len(entry.vary) > 0
+        if entry.is_personal:
+            record.personal_under = policy.cache
         path.remember(record, traced)
         if traced and tracer is not None:
             tracer.begin(record, wanted=True)

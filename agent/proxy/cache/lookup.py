@@ -3,7 +3,7 @@
 from typing import Final
 
 from agent.cache.http import cache_status
-from agent.cache.http.credentials import CREDENTIALS, IDENTITY
+from agent.cache.http.credentials import CREDENTIALS, credentials_of, has_session_cookie
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import fresh_for_s
 from agent.cache.http.partial_content import completing_fields, piece_of_part
@@ -13,7 +13,7 @@ from agent.cache.http.vary import variant_in_language, variant_of
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
 from agent.proxy import flags
-from agent.proxy.cache.effects import passes_now
+from agent.proxy.cache.effects import passes_now, personal_mark
 from agent.proxy.cache.fill import Fill
 from agent.proxy.cache.flight import WaiterDispatcher
 from agent.proxy.cache.serve import serve_entry
@@ -47,21 +47,23 @@ class Lookup(WaiterDispatcher):
         if slot is not None:
             entry = slot.entry
             if slot.vary:
-                variant = variant_of(slot.vary, head)
+                variant = variant_of(slot.vary, head, policy.cache)
                 entry = slot.variants.get(variant)
                 flight = flight + b"\x00" + variant
                 fwd = b"vary-miss"
-                if exchange.record is not None:
-                    exchange.record.is_personal = CREDENTIALS in slot.vary or IDENTITY in slot.vary
+                if exchange.record is not None and CREDENTIALS in slot.vary:
+                    exchange.record.personal_under = policy.cache
                 if entry is None and policy.cache.vary_language == "select":
                     entry = variant_in_language(slot.vary, slot.variants, variant, head)
                     if entry is not None:
                         path.store.apply_stale_marks(entry)
                         if now >= entry.fresh_until:
                             entry = None
+        elif head.flags & f.CREDENTIAL and passes_now(path.hit_for_pass, personal_mark(flight), now):
+            flight = flight + b"\x00" + credentials_of(head, policy.cache)  # another caller's fill would be of no use
         part: Entry | None = None
         if entry is None and path.store.parts and head.method == b"GET":
-            part = path.store.find_part(exchange.plan.key, head)
+            part = path.store.find_part(exchange.plan.key, head, policy.cache)
         if entry is not None:
             path.store.apply_stale_marks(entry)
             if self._answer(exchange, policy, entry, flight, now):
@@ -100,6 +102,8 @@ class Lookup(WaiterDispatcher):
             note_lookup(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, fresh_for_s(entry, now))
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):
             return False
+        if verdict.kind == HIT_STALE and flight not in path.fills and has_session_cookie(exchange.head, policy.cache):
+            return False  # the response may renew the cookie, which a background request would lose
         path.store.on_hit(entry)
         entry.hits += 1
         if verdict.kind == HIT:
@@ -212,7 +216,7 @@ class Lookup(WaiterDispatcher):
         if policy is None or exchange.over:
             return
         exchange.source = None
-        flight = exchange.plan.key + b"\x00" + variant_of(vary, exchange.head)
+        flight = exchange.plan.key + b"\x00" + variant_of(vary, exchange.head, policy.cache)
         self._to_upstream(exchange, policy, flight, None, None, b"vary-miss", exchange.path.wall())
 
     def refetch(self, fill: Source) -> None:

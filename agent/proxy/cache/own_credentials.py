@@ -13,8 +13,17 @@ from agent.proxy.upstream.dialer import Connector
 
 def own_key_suffix(cache: CachePolicy, target: RouteTarget, service: Service, connector: Connector) -> bytes | None:
     """Return the cache key's suffix for a route, or None while the agent does not know its identity yet."""
-    if not cache.tiers or cache.public:
+    if cache.public:
         return b""
+    secrets = _presented(target, service, connector) if cache.tiers else []
+    if secrets is None:
+        return None
+    # What was stored while a cookie did not count must not outlast that setting, or reach an agent without it.
+    secrets.extend(name.encode() for name in sorted(cache.session_cookies))
+    return b"\x00" + digest_of(b"\n".join(secrets)) if secrets else b""
+
+
+def _presented(target: RouteTarget, service: Service, connector: Connector) -> list[bytes] | None:
     edits = target.request_edits
     secrets = [field.line for field in edits.written() if field.flags & CREDENTIAL] if edits is not None else []
     if service.tls is not None and service.tls.certificate:
@@ -23,7 +32,7 @@ def own_key_suffix(cache: CachePolicy, target: RouteTarget, service: Service, co
         if connector.workload is None:
             return None
         secrets.append(connector.workload.identity.encode())
-    return b"\x00" + digest_of(b"\n".join(secrets)) if secrets else b""
+    return secrets
 
 
 def _may_use_mtls(service: Service, connector: Connector) -> bool:

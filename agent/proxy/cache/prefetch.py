@@ -12,7 +12,7 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, Uni
 from yarl import URL
 
 from agent.cache.eviction.miss_cost import BASE_MS
-from agent.cache.http.config import PrefetchPolicy
+from agent.cache.http.config import CachePolicy, PrefetchPolicy
 from agent.cache.http.credentials import ANONYMOUS, CREDENTIALS, credentials_of, is_signed_in
 from agent.cache.http.entry import Entry
 from agent.cache.http.rules import site_fields
@@ -65,6 +65,8 @@ class ServicePlan:
         """Ordered from least to most recently requested."""
         self._head: RequestHead | None = None
         """The request currently being planned for."""
+        self._credentials = ANONYMOUS
+        """That request's credentials."""
         self._anonymous = ANONYMOUS
         """The credentials that a prefetch will have: the headers that plugins last gave a request without any."""
         self.planner = Planner(
@@ -100,14 +102,15 @@ class ServicePlan:
                 return text
         return b""
 
-    def wanted(self, exchange: Exchange, entry: Entry | None, held: bool) -> list[tuple[bytes, RequestTemplate]]:
+    def wanted(self, exchange: Exchange, cache: CachePolicy, entry: Entry | None, held: bool) -> list[tuple[bytes, RequestTemplate]]:
         """Record a request and return the keys to prefetch, each with its request details."""
         visitor = self.visitor(exchange)
         if not visitor:
             return []
         key, head = exchange.plan.key, exchange.head
-        if exchange.destination is not None and not exchange.destination.decision.client_head.flags & f.CREDENTIAL:
-            self._anonymous = credentials_of(head)
+        self._credentials = credentials_of(head, cache)
+        if exchange.destination is not None and credentials_of(exchange.destination.decision.client_head, cache) == ANONYMOUS:
+            self._anonymous = self._credentials
         requests = self._requests
         request = requests.pop(key, None)
         if request is None:
@@ -148,13 +151,12 @@ class ServicePlan:
         if slot is None:
             return False
         now = self.path.wall()
-        entries = [slot.entry] if slot.entry is not None else list(slot.variants.values())
-        return any(entry.fresh_until > now and not is_signed_in(entry.variant, self._anonymous) for entry in entries)
+        return any(entry.fresh_until > now and not is_signed_in(entry.variant, self._anonymous) for entry in slot.entries())
 
     def _is_unsent(self, name: bytes, head: RequestHead) -> bool:
         """Return whether the request has a value for this Vary name that a prefetch would lack."""
         if name == CREDENTIALS:
-            return credentials_of(head) != self._anonymous
+            return self._credentials != self._anonymous
         return name not in SENT and head.get(name) is not None
 
 
@@ -189,7 +191,7 @@ class Prefetcher:
         service = self.services.get(policy.counters.name)
         if service is None or (exchange.head.get(b"sec-purpose") or b"").startswith(b"prefetch"):
             return
-        wanted = service.wanted(exchange, entry, held)
+        wanted = service.wanted(exchange, policy.cache, entry, held)
         if not wanted:
             return
         headers = {name.decode(): value.decode("latin-1") for name in SENT if (value := exchange.head.get(name)) is not None}

@@ -31,8 +31,8 @@ def hit_wire(path: DataPath, entry: Entry, second: int) -> bytes:
     return raw
 
 
-def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: bytes) -> None:
-    """Serve a cache entry, honouring conditional and range headers."""
+def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: bytes, own: list[Field] | None = None) -> None:
+    """Serve a cache entry, honouring conditional and range headers. `own` holds the headers that the upstream sent for this client."""
     head = exchange.head
     path = exchange.path
     exchange.entry = entry
@@ -42,28 +42,29 @@ def serve_entry(exchange: Exchange, entry: Entry, now: float, status_value: byte
     verdict = conditional(entry, head) if head.flags & f.CONDITIONAL else 0
     if verdict:
         exchange.status = verdict
-    edits = _edits(exchange, entry)
+    fields = _updated(entry.fields, own)
+    edits = _edits(exchange, fields)
     if exchange.over:
         return
     if verdict == 304:
-        raw = _head(path, entry, now, status_value, edits, -1, keep=exchange.keep, status=304, fields=not_modified_fields(entry))
+        fields = _updated(not_modified_fields(entry), own)
+        raw = _head(path, entry, now, status_value, edits, -1, keep=exchange.keep, status=304, fields=fields)
         exchange.send_raw_head(_finished(exchange, raw), 304, bodyless=True)
         exchange.send_end([])
         return
     if verdict == 412:
-        raw = _head(path, entry, now, status_value, edits, 0, keep=exchange.keep, status=412, fields=[])
+        raw = _head(path, entry, now, status_value, edits, 0, keep=exchange.keep, status=412, fields=own or [])
         exchange.send_raw_head(_finished(exchange, raw), 412, bodyless=True)
         exchange.send_end([])
         return
     body = entry.body
     length = entry.length
     status = entry.status
-    fields = entry.fields
     if head.flags & f.RANGE:
         status, body, content_range = selected(entry, head)
         if content_range is not None:
             # A 416 does not describe the stored response, so it omits the stored headers.
-            fields = [content_range] if status == 416 else [*fields, content_range]
+            fields = [*(own or []), content_range] if status == 416 else [*fields, content_range]
             length = sum([len(piece) for piece in body])
     raw = _head(path, entry, now, status_value, edits, length, keep=exchange.keep, status=status, fields=fields)
     exchange.send_raw_head(_finished(exchange, raw), status, bodyless=head.method == b"HEAD")
@@ -81,7 +82,7 @@ def start_streaming(exchange: Exchange, entry: Entry, length: int, now: float, s
     exchange.entry = entry
     exchange.cache_status = status_value
     if head.flags & f.CONDITIONAL and conditional(entry, head):
-        serve_entry(exchange, entry, now, status_value)
+        serve_entry(exchange, entry, now, status_value, unshared)
         return False
     exchange.settle_keep()
     if length < 0:
@@ -90,22 +91,28 @@ def start_streaming(exchange: Exchange, entry: Entry, length: int, now: float, s
         else:
             exchange.keep = False
     exchange.status = entry.status
-    edits = _edits(exchange, entry)
+    fields = _updated(entry.fields, unshared)
+    edits = _edits(exchange, fields)
     if exchange.over:
         return False
-    raw = _head(exchange.path, entry, now, status_value, edits, length, keep=exchange.keep)
-    for field in unshared:
-        raw = raw[:-2] + field.line + b"\r\n\r\n"
+    raw = _head(exchange.path, entry, now, status_value, edits, length, keep=exchange.keep, fields=fields)
     if exchange.chunked_out:
         raw = raw[:-2] + b"Transfer-Encoding: chunked\r\n\r\n"
     exchange.send_raw_head(_finished(exchange, raw), entry.status, bodyless=head.method == b"HEAD")
     return True
 
 
-def _edits(exchange: Exchange, entry: Entry) -> HeaderEdits | None:
+def _updated(stored: list[Field], own: list[Field] | None) -> list[Field]:
+    if not own:
+        return stored
+    names = {field.name for field in own}
+    return [field for field in stored if field.name not in names] + own
+
+
+def _edits(exchange: Exchange, fields: list[Field]) -> HeaderEdits | None:
     target = exchange.plan.target
     edits = target.response_edits if target is not None else None
-    return exchange.plugin_edits(edits, entry.fields) if exchange.path.plugins.response_hooks else edits
+    return exchange.plugin_edits(edits, fields) if exchange.path.plugins.response_hooks else edits
 
 
 def _finished(exchange: Exchange, raw: bytes) -> bytes:

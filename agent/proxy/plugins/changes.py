@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from hashlib import sha256
 from typing import Final
 
-from agent.core.http.fields import CREDENTIAL, IDENTITY_CHECKED, RANGE, Field, make_field
+from agent.core.http.fields import CREDENTIAL, RANGE, Field, make_field
 from agent.core.http.head import RequestHead
 from agent.hooks import ResponseFilter
 from agent.proxy.http.spellings import Spellings
@@ -72,7 +72,7 @@ def _with_replaced(head: RequestHead, fields: list[Field], replaced: frozenset[b
     kept, flags = head.fields, head.flags
     if any(field.name in replaced for field in kept):
         kept = [field for field in kept if field.name not in replaced]
-        flags &= IDENTITY_CHECKED
+        flags = 0
         for field in kept:
             flags |= field.flags
     for field in fields:

@@ -3,6 +3,7 @@
 from typing import Final
 
 from agent.cache.http.entry import Entry
+from agent.cache.http.storability import obeys_sharing_rule
 from agent.cache.peers.core import response
 from agent.cache.peers.core.response import Copy, Unreadable, purge_names, url_name
 from agent.proxy.cache.purge_record import stamp_of
@@ -55,7 +56,7 @@ class ResponseCopies:
         entry = copy.entry
         if entry.key != key or entry.service != service or entry.no_cache or now >= entry.fresh_until or copy.asked > now + SKEW_S:
             return False
-        if not copy.knows_credentials:
+        if not copy.knows_credentials or not obeys_sharing_rule(entry):
             return False
         if self.is_invalidated(copy):
             self.stats.void += 1

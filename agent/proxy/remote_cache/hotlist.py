@@ -76,8 +76,7 @@ class HotList:
             slot = store.find(key)
             if slot is None:
                 continue
-            entries = list(slot.variants.values()) if slot.vary else [slot.entry] if slot.entry is not None else []
-            wanted = [entry for entry in entries if entry.service == service and not is_signed_in(entry.variant)]
+            wanted = [entry for entry in slot.entries() if entry.service == service and not is_signed_in(entry.variant)]
             keys.extend(key + b"\0" + entry.variant if slot.vary else key for entry in wanted)
         if keys:
             record = make_record(first(self._region, make(int(now * 1000)), self._origin), _encoder.encode(keys[:KEYS_MAX]), compress=True)

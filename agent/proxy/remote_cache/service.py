@@ -99,7 +99,7 @@ class Search:
                 names = await self._tiers()
             if not names:
                 return
-            key = self._fill.key + b"\0" + variant_of(names, self._fill.head)
+            key = self._fill.key + b"\0" + variant_of(names, self._fill.head, self._fill.policy.cache)
             if key == self._key:
                 return
             self._key = self.ticket.key = key
@@ -248,8 +248,7 @@ class PeerResponseStore:
         slot = self._copies.path.store.find(key)
         if slot is None:
             return []
-        entries = list(slot.variants.values()) if slot.vary else [slot.entry] if slot.entry is not None else []
-        return [entry for entry in entries if entry.service == self._service]
+        return [entry for entry in slot.entries() if entry.service == self._service]
 
 
 class FillLimiter:

@@ -36,6 +36,7 @@ STOPS_PER_RESPONSE: Final = 4
 USUAL_WAITS_MAX: Final = 16
 """The most requests that a service can leave hanging before they count as failures."""
 
+CREDENTIAL_NAMES_MAX: Final = 32
 CLASSES: Final = 6
 LATENCY_BOUNDS_S: Final = (
     0.00005,
@@ -107,6 +108,8 @@ class ServiceCounters:
         self.fills = 0
         self.fills_failed = 0
         self.stored = 0
+        self.kept_apart: dict[str, int] = {}
+        """Responses that were not shared, by the name of each credential that their requests had."""
         self.aborted = 0
         """Responses that failed after their head was sent."""
         self.first_byte = [0] * BUCKETS
@@ -171,6 +174,14 @@ class ServiceCounters:
     def record_pause(self, pause_s: float) -> None:
         """Record the longest pause of a reply that came in several pieces."""
         self.usual_pause_s = max(pause_s, self.usual_pause_s * PAUSE_DECAY)
+
+    def count_kept_apart(self, names: list[str]) -> None:
+        """Clients choose the names, so a new one replaces the rarest."""
+        counts = self.kept_apart
+        for name in names[:CREDENTIAL_NAMES_MAX]:
+            if name not in counts and len(counts) >= CREDENTIAL_NAMES_MAX:
+                del counts[min(counts, key=counts.__getitem__)]
+            counts[name] = counts.get(name, 0) + 1
 
     def failed(self) -> int:
         return sum(self.failures.values())

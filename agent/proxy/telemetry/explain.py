@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-from agent.cache.http.credentials import CREDENTIALS, IDENTITY, credential_names
+from agent.cache.http.credentials import credential_names, how_to_share
 from agent.core.breaker import STATE_NAMES
 from agent.proxy.flags import MEANING
 from agent.proxy.http import grpc
@@ -53,7 +53,6 @@ STEPS: Final[dict[str, tuple[str, ...]]] = {
 }
 """The field names of each kind of step."""
 _KEPT_APART: Final = "the response is not shared with requests that have other credentials"
-_HOW_TO_SHARE: Final = "if it is the same for everyone, send Cache-Control: public, or set cache.public: true on its route"
 
 
 def find(records: Iterable[RequestRecord], request_id: str, target: str) -> RequestRecord | None:
@@ -149,18 +148,16 @@ def _common_steps(record: RequestRecord) -> list[Step]:
         lifetime = storage.lifetime
         fresh = (lifetime.seconds, lifetime.rule, lifetime.section) if lifetime is not None else None
         steps.append((record.storage_at, "storage", storage.store, storage.rule, storage.section, fresh))
-    names = credential_names(record.head) if _is_kept_apart(record) else []
+    names = _kept_apart_by(record)
     if names:
-        headers = b", ".join(names).decode("latin-1")
-        steps.append((record.storage_at or record.lookup_at, "credentials", headers, _KEPT_APART, _HOW_TO_SHARE))
+        steps.append((record.storage_at or record.lookup_at, "credentials", ", ".join(names), _KEPT_APART, how_to_share(names)))
     return steps
 
 
-def _is_kept_apart(record: RequestRecord) -> bool:
-    storage = record.storage
-    if storage is None:
-        return record.is_personal
-    return storage.rule == "authorization" or CREDENTIALS in storage.vary or IDENTITY in storage.vary
+def _kept_apart_by(record: RequestRecord) -> list[str]:
+    if record.storage is not None:
+        return record.storage.kept_apart_by or []
+    return credential_names(record.head, record.personal_under) if record.personal_under is not None else []
 
 
 def _step(entry: Step, started: float) -> dict[str, Any]:

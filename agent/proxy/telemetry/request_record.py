@@ -7,6 +7,7 @@ Common steps have dedicated fields; rare or repeated ones go into `more`. A reco
 from time import perf_counter
 from typing import Any, Final
 
+from agent.cache.http.config import CachePolicy
 from agent.cache.http.storability import Storage
 from agent.core.http.fields import parse_line
 from agent.core.http.head import RequestHead
@@ -51,8 +52,8 @@ class RequestRecord:
         self.section = ""
         self.age_s = 0.0
         self.fresh_for_s = 0.0
-        self.is_personal = False
-        """The stored responses for this URL belong to the credentials that fetched them."""
+        self.personal_under: CachePolicy | None = None
+        """The route's policy, if the stored responses for this URL belong to the credentials that fetched them."""
         self.admitted_at = 0.0
         self.admitted_to = ""
         self.breaker = 0

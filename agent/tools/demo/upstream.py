@@ -60,7 +60,7 @@ def make_app(name: str, delay_s: float, failing: float, counts: bool = False, ro
             return web.json_response({"error": "bad luck", "instance": name}, status=500)
         headers = {"X-Instance": name}
         if request.path.startswith("/personas/"):
-            headers |= {"Cache-Control": "max-age=5, stale-while-revalidate=10", "Cache-Tag": "personas"}
+            headers |= {"Cache-Control": "public, max-age=5, stale-while-revalidate=10", "Cache-Tag": "personas"}
         elif request.path.startswith("/static/"):
             headers |= {"Cache-Control": "public, max-age=300"}
         else:

@@ -21,7 +21,7 @@ def config(redis, upstream, **cache):
 
 
 def test_purges_and_deletes_cross_versions(release):
-    page = response("page", headers=[("Cache-Control", "max-age=600"), ("Surrogate-Key", "pages")])
+    page = response("page", headers=[("Cache-Control", "public, max-age=600"), ("Surrogate-Key", "pages")])
     with (
         RedisServer() as redis,
         Upstream(page) as upstream,
@@ -58,8 +58,9 @@ def check_pages(one, other, redis, name):
     assert "hit" not in get(other, f"/{name}/purged").header("cache-status")
 
 
-def test_a_users_page_from_the_last_release_does_not_leak(release):
-    with RedisServer() as redis, Upstream(lambda request: response(request.header("cookie") or "nobody")) as upstream:
+@pytest.mark.parametrize("headers", [[], [("Cache-Control", "max-age=600")], [("Cache-Control", "public")]])
+def test_a_users_page_from_the_last_release_does_not_leak(release, headers):
+    with RedisServer() as redis, Upstream(lambda request: response(request.header("cookie") or "nobody", headers=headers)) as upstream:
         old_config, new_config = (config(redis, upstream, ttl_default="5m") for _ in range(2))
         with Agent(release, old_config) as old, Agent(CURRENT, new_config) as new:
             get(with_tiers(old), "/from-old", "Cookie: ann")

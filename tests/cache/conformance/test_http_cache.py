@@ -178,7 +178,7 @@ VARIANTS = [
 
 @pytest.mark.parametrize(("name", "one", "two", "expected"), [pytest.param(*case[1:], id=case[0]) for case in VARIANTS])
 def test_variants(rig: Rig, name: str, one: str | None, two: str | None, expected: str) -> None:
-    lines = ["Cache-Control: max-age=60", f"Vary: {name}"]
+    lines = ["Cache-Control: public, max-age=60", f"Vary: {name}"]
     first = [f"{name}: {one}"] if one is not None else []
     then = [f"{name}: {two}"] if two is not None else []
     assert ask_twice(rig, lines, first=first, then=then) == expected

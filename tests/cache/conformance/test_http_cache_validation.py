@@ -39,14 +39,15 @@ def test_304_with_another_etag_applies_to_the_validated_response(rig: Rig) -> No
     assert rig.count(target) == 2
 
 
-def test_304_with_no_store_triggers_a_full_fetch(rig: Rig) -> None:
+def test_304_with_no_store_uses_the_stored_body_a_last_time(rig: Rig) -> None:
     stale, _ = validating()
     forbids = answer("Cache-Control: no-store", 'ETag: "a"', body=b"", status=304).replace(b"Content-Length: 0\r\n", b"")
     target = rig.script(stale, forbids, answer("Cache-Control: no-store", body="new"))
     rig.get(target)
+    reply = rig.get(target)
+    assert (reply.body, reply.header("cache-control"), rig.count(target)) == (b"hello", "no-store", 2)
     assert rig.get(target).body == b"new"
     assert rig.seen[target][2].header("if-none-match") is None
-    assert rig.get(target).body == b"new" and rig.count(target) == 4
 
 
 def test_full_validation_response_replaces_the_stored_one(rig: Rig) -> None:

@@ -1,7 +1,7 @@
 """An application that caches the rows of its database as objects and pages, and records what it reads and invalidates.
 
 A row is a counter. A read is too old if it returns less than a change whose invalidation was confirmed more than the bound before it.
-A private page states no lifetime, and also names the credentials that fetched it.
+A private page is not public, and also names the credentials that fetched it.
 """
 
 import threading
@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
+from zlib import crc32
 
 from tests.harness.objects.agents import ObjectAgent
 from tests.harness.proxy.upstream import Received, response
@@ -82,7 +83,8 @@ class Application:
     def serve_page(self, request: Received) -> bytes:
         row = Row(*request.target.lstrip("/").split("/"))
         if row.space == PRIVATE:
-            return response(f"{self.database[row]} {user_of(request)}", headers=[("Surrogate-Key", row.name)])
+            control = [("Cache-Control", "max-age=3600")] if crc32(row.name.encode()) % 2 else []
+            return response(f"{self.database[row]} {user_of(request)}", headers=[*control, ("Surrogate-Key", row.name)])
         other_tags = [f"item-{number}" for number in range(99)] if row.space == LISTS else []
         tags = " ".join([*other_tags, row.name])
         return response(str(self.database[row]), headers=[("Cache-Control", "public, max-age=3600"), ("Surrogate-Key", tags)])

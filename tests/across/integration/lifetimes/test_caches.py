@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 def respond(request):
     is_heuristic = request.target == "/heuristic"
-    header = ("Last-Modified", "Sat, 01 Jan 2000 00:00:00 GMT") if is_heuristic else ("Cache-Control", "max-age=31536000")
+    header = ("Last-Modified", "Sat, 01 Jan 2000 00:00:00 GMT") if is_heuristic else ("Cache-Control", "public, max-age=31536000")
     return response(request.target, headers=[header])
 
 
@@ -81,7 +81,10 @@ def test_objects_and_purge_stamps_expire():
 
 def test_a_purged_response_stays_gone_after_its_stamp_expires():
     body = b"old"
-    with Upstream(lambda request: response(body, headers=[("Cache-Control", "max-age=31536000")])) as upstream, RedisServer() as redis:
+    with (
+        Upstream(lambda request: response(body, headers=[("Cache-Control", "public, max-age=31536000")])) as upstream,
+        RedisServer() as redis,
+    ):
         meshes = [SharedCacheMesh(upstream, name, asks=False, tiers={"l2": {"nodes": [redis.address], "timeout": "1s"}}) for name in "ab"]
         for mesh in meshes:  # they share only Redis
             mesh.wrappers = dict.fromkeys(mesh.hosts, WRAPPER)

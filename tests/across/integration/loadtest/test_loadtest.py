@@ -88,7 +88,7 @@ def test_a_group_of_agents_is_measured_and_its_leader_killed(tmp_path: Path) -> 
 @pytest.mark.slow
 def test_a_signed_in_hit_is_compared_with_an_anonymous_one() -> None:
     done = loadtest("signed-in", "--interpreted", "--rounds", "1", "--seconds", "1")
-    assert "a cookie" in done.stdout and "a checked token" in done.stdout, done.stdout + done.stderr
+    assert all(row in done.stdout for row in ("a cookie", "ten analytics cookies", "a checked token")), done.stdout + done.stderr
 
 
 @needs_wrk

@@ -17,6 +17,11 @@ const handleTest = (await load('server/handle-test.mjs')).default
 const { runTests, getResults } = await load('client/runner.mjs')
 const suites = (await load('tests/index.mjs')).default
 
+// The client appends Test-ID to these lists. Tests from one template share a list, and would send each other's IDs.
+for (const request of suites.flatMap(suite => suite.tests).flatMap(test => test.requests)) {
+  if (request.request_headers) request.request_headers = [...request.request_headers]
+}
+
 if (!only) console.log = () => {} // the suite's server warns on stdout
 const say = value => process.stdout.write(JSON.stringify(value) + '\n')
 

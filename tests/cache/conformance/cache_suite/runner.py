@@ -14,6 +14,8 @@ PACKAGE = "http-cache-tests"
 VERSION = "0.4.5"
 FETCH_LIMIT_S = 120.0
 RUNNER = Path(__file__).with_name("run.mjs")
+STORE = {"size": "1GiB"}
+"""Each test's Test-ID header makes it a new user. A small cache could stop making copies for them."""
 SERVICE = {
     "hosts": ["*"],
     "retries": {"attempts": 0},  # the suite cannot read the result of a request that was tried twice
@@ -66,7 +68,7 @@ def run_suite(only: str = "") -> list[dict[str, Any]]:
     try:
         assert node.stdin is not None and node.stdout is not None
         port = json.loads(node.stdout.readline())["port"]
-        with AgentProcess({"services": {"web": {**SERVICE, "endpoints": [f"127.0.0.1:{port}"]}}}) as agent:
+        with AgentProcess({"cache": STORE, "services": {"web": {**SERVICE, "endpoints": [f"127.0.0.1:{port}"]}}}) as agent:
             node.stdin.write(agent.url + "\n")
             node.stdin.flush()
             lines = node.stdout.read().splitlines()

@@ -19,6 +19,8 @@ def rig():
         "web": {"ttl_default": "5m"},
         "files": {},
         "override": {"ttl": [{"ttl": "1m"}]},
+        "named": {"ttl_default": "5m", "session_cookies": ["session", "token*"]},
+        "strip": {"set_cookie": "strip"},
         "public": {"ttl_default": "5m", "public": True},
     }
     with Rig(policies) as rig:
@@ -56,6 +58,7 @@ def wait_for_requests(rig, count):
         *("ssl-client-subject-dn", "X-SSL-Client-S-DN", "X-SSL-Client-CN", "X-SSL-Client-Serial", "X-Client-Fingerprint"),
         *("X-Player-Id", "X-MemberId", "X-Device-Id", "X-Team-Id", "X-Org", "OpenAI-Project", "X-Telegram-Init-Data", "X-Access-Code"),
         *("X-Licence", "X-Pass", "X-Clave", "X-Shop", "X-User-Type", "l5d-client-id", "CloudFront-Viewer-Cert-Subject", "X-Q"),
+        *("X-Original-URI", "X-Original-URL", "X-Original-Method", "X-Forwarded-Uri", "X-Forwarded-Method", "X-Envoy-Original-Path"),
     ],
 )
 def test_each_credential_has_its_own_response(rig, header):
@@ -105,12 +108,19 @@ def test_clients_behind_common_software_share_responses(rig, sender):
         ("files", [f"Last-Modified: {date(-864_000)}"], False),
         ("override", [], False),
         ("override", ["Cache-Control: max-age=0"], False),
-        ("override", ["Cache-Control: max-age=60"], True),
+        ("override", ["Cache-Control: max-age=60"], False),
+        ("override", ["Cache-Control: public, max-age=0"], False),
+        ("override", ["Cache-Control: s-maxage=0"], False),
+        ("override", ["Cache-Control: public, max-age=60"], True),
         ("web", ["Cache-Control: must-revalidate"], False),
-        ("web", ["Cache-Control: public"], True),
+        ("web", ["Cache-Control: public"], False),
+        ("web", ["Cache-Control: public, max-age=60"], True),
+        ("web", ["Cache-Control: public", f"Expires: {date(3600)}"], True),
         ("web", ["Cache-Control: s-maxage=60"], True),
-        ("web", ["Cache-Control: max-age=60"], True),
-        ("web", ["CDN-Cache-Control: max-age=60"], True),
+        ("web", ["Cache-Control: max-age=60"], False),
+        ("web", [f"Expires: {date(3600)}"], False),
+        ("web", ["CDN-Cache-Control: max-age=60"], False),
+        ("web", ["CDN-Cache-Control: public, max-age=60"], True),
         ("public", [], True),
         ("public", ["Cache-Control: private"], False),
         ("public", ["Vary: Cookie"], False),
@@ -120,6 +130,47 @@ def test_who_may_allow_sharing(rig, host, lines, is_shared):
     target = rig.script(page(*lines))
     rig.get(target, ANN, host=f"{host}.test")
     assert rig.get(target, BOB, host=f"{host}.test").body == (b"session=ann" if is_shared else b"session=bob")
+
+
+def test_a_user_does_not_get_the_anonymous_page(rig):
+    target = rig.script(page("Cache-Control: max-age=60"))
+    assert [rig.get(target, *lines).body for lines in ([], [ANN], [])] == [b"nobody", b"session=ann", b"nobody"]
+    assert rig.count(target) == 2
+
+
+@pytest.mark.parametrize(
+    ("host", "first", "second", "is_shared"),
+    [
+        ("web", "_ga=1; AWSALB=a", "_ga_X1=2; _fbp=3", True),
+        ("web", "_ga=1; session=ann", "session=ann; _ga=2", True),
+        ("web", "_ga=1; session=ann", "_ga=1; session=bob", False),
+        ("web", "_ga=1; session=ann", "_ga=1", False),
+        ("web", "theme=dark", "theme=light", False),
+        ("named", "theme=dark", 'theme=light; consent={"a": 1, "b": 2}', True),
+        ("named", "theme=dark; session=ann", "session=ann; theme=light", True),
+        ("named", "theme=dark; session=ann", "theme=dark", False),
+        ("named", "token.0=a; token.1=b", "token.0=a; token.1=c", False),
+    ],
+)
+def test_which_cookies_count(rig, host, first, second, is_shared):
+    target = rig.script(page())
+    rig.get(target, f"Cookie: {first}", host=f"{host}.test")
+    assert rig.get(target, f"Cookie: {second}", host=f"{host}.test").body.decode() == (first if is_shared else second)
+
+
+def test_vary_compares_neutral_cookies_too(rig):
+    target = rig.script(page("Vary: Cookie"))
+    assert [rig.get(target, f"Cookie: _ga={number}").body for number in (1, 2)] == [b"_ga=1", b"_ga=2"]
+
+
+def test_correcting_session_cookies_forgets_what_was_shared():
+    with Rig({"web": {"ttl_default": "5m", "session_cookies": ["misspelt"]}}) as rig:
+        target = rig.script(page())
+        rig.get(target, ANN)
+        rig.agent.config["services"]["web"]["cache"]["session_cookies"] = ["session"]
+        rig.agent.write(rig.agent.config)
+        rig.agent.post("/reload")
+        assert rig.get(target).body == b"nobody"
 
 
 REMOVES_COOKIE = """
@@ -143,7 +194,7 @@ def test_headers_that_plugins_set_stand_in_for_removed_credentials(is_one_plugin
             for user, lines in (("ann", [ANN]), ("bob", [BOB]), ("nobody", [])):
                 reply = rig.get(target, *lines)
                 assert (reply.body.decode(), is_hit(reply)) == (user, was_stored)
-        public = rig.script(page("Cache-Control: public"))
+        public = rig.script(page("Cache-Control: public, max-age=60"))
         rig.get(public, ANN)
         assert is_hit(rig.get(public, BOB))
 
@@ -170,9 +221,10 @@ def test_many_users_do_not_displace_the_anonymous_response(rig):
         assert all(is_hit(client.get(target, "web.test", *lines)) for lines in requests)
 
 
-def test_only_equal_credentials_share_a_fill(rig):
+@pytest.mark.parametrize("lines", [[], ["Cache-Control: max-age=60"], ["Cache-Control: public, max-age=0", 'ETag: "1"']])
+def test_only_equal_credentials_share_a_fill(rig, lines):
     first, later = threading.Event(), threading.Event()
-    target = rig.script(page(gate=first), page(gate=later))
+    target = rig.script(page(*lines, gate=first), page(*lines, gate=later))
     with ExitStack() as stack:
         leader = send(rig, stack, target, ANN)
         wait_until(lambda: rig.count(target) == 1, "the first request")
@@ -234,32 +286,72 @@ def test_an_event_stream_with_its_own_lifetime_is_cached(rig):
     assert [is_hit(rig.get(target)) for _ in range(2)] == [False, True]
 
 
-def test_a_stale_copy_covers_an_outage_only_for_its_user(rig):
-    target = rig.script(page('ETag: "1"'), Close)
+@pytest.mark.parametrize("lines", [[], ["Cache-Control: public, max-age=0"]])
+def test_a_stale_copy_covers_an_outage_only_for_its_user(rig, lines):
+    target = rig.script(page('ETag: "1"', *lines), Close)
     rig.get(target, ANN, host="files.test")
     assert rig.get(target, BOB, host="files.test").status == 502
     assert rig.get(target, ANN, host="files.test").body == b"session=ann"
 
 
-def test_a_refetch_belongs_to_the_client_that_makes_it(rig):
+def not_modified(*lines, gate=None):
+    def respond(request):
+        assert gate is None or gate.wait(20)
+        return "\r\n".join(["HTTP/1.1 304 Not Modified", *lines, "", ""]).encode()
+
+    return respond
+
+
+RENEWED = ("Set-Cookie: session=next", "Set-Cookie: csrf=next", "X-Refreshed-Token: next")
+
+
+@pytest.mark.parametrize("host", ["files.test", "strip.test"])
+@pytest.mark.parametrize(("conditions", "status", "body"), [([], 200, b"session=ann"), (['If-None-Match: "1"'], 304, b"")])
+def test_a_client_gets_the_headers_of_its_revalidation(rig, host, conditions, status, body):
+    target = rig.script(page('ETag: "1"'), not_modified(*RENEWED), not_modified())
+    rig.get(target, ANN, host=host)
+    reply = rig.get(target, ANN, *conditions, host=host)
+    assert (reply.status, reply.body, rig.count(target)) == (status, body, 2)
+    assert [value for name, value in reply.fields if name.lower() == "set-cookie"] == ["session=next", "csrf=next"]
+    assert reply.header("x-refreshed-token") == "next"
+    assert rig.get(target, ANN, host=host).header("set-cookie") is None
+
+
+def test_a_304_made_from_a_new_response_keeps_its_headers(rig):
+    target = rig.script(page('ETag: "1"'), page('ETag: "2"', "Set-Cookie: session=next"))
+    rig.get(target, ANN, host="strip.test")
+    reply = rig.get(target, ANN, 'If-None-Match: "2"', host="strip.test")
+    assert (reply.status, reply.header("set-cookie")) == (304, "session=next")
+
+
+def test_a_stale_copy_keeps_the_cookie_of_the_error_that_it_replaces(rig):
+    target = rig.script(page("Cache-Control: max-age=0, stale-if-error=60"), answer("Set-Cookie: session=next", status=500))
+    rig.get(target, ANN)
+    reply = rig.get(target, ANN)
+    assert (reply.body, reply.header("set-cookie")) == (b"session=ann", "session=next")
+
+
+@pytest.mark.parametrize(("cookie", "renewed"), [(ANN, "session=next"), ("Cookie: _ga=1", None)])
+def test_a_session_is_never_renewed_in_the_background(rig, cookie, renewed):
+    target = rig.script(page("Cache-Control: max-age=0, stale-while-revalidate=60"), page("Set-Cookie: session=next"))
+    rig.get(target, cookie)
+    assert rig.get(target, cookie).header("set-cookie") == renewed
+
+
+def test_waiters_do_not_get_the_cookie_of_anothers_revalidation(rig):
     gate = threading.Event()
-
-    def not_storable(request):
-        assert gate.wait(20)
-        return b"HTTP/1.1 304 Not Modified\r\nCache-Control: no-store\r\n\r\n"
-
-    target = rig.script(answer("Cache-Control: public, max-age=0", 'ETag: "1"'), not_storable, page())
+    stale = answer("Cache-Control: public, max-age=60", "Age: 90", 'ETag: "1"')
+    target = rig.script(stale, not_modified(*RENEWED, gate=gate), page())
     rig.get(target)
     with ExitStack() as stack:
-        with ExitStack() as leaving:
-            send(rig, leaving, target, ANN)
-            wait_until(lambda: rig.count(target) == 2, "the revalidation")
-            bob = send(rig, stack, target, BOB)
-            wait_for_requests(rig, 2)
-        wait_for_requests(rig, 1)
+        ann = send(rig, stack, target, ANN)
+        wait_until(lambda: rig.count(target) == 2, "the revalidation")
+        bob = send(rig, stack, target, BOB)
+        wait_for_requests(rig, 2)
         gate.set()
-        assert bob.reply().body == b"session=bob"
-    assert rig.get(target, ANN).body == b"session=ann"
+        replies = [client.reply() for client in (ann, bob)]
+    assert [(reply.body, reply.header("x-refreshed-token")) for reply in replies] == [(b"hello", "next"), (b"session=bob", None)]
+    assert [request.header("cookie") for request in rig.seen[target]] == [None, "session=ann", "session=bob"]
 
 
 def credential_steps(rig, target, *lines):
@@ -272,9 +364,13 @@ def credential_steps(rig, target, *lines):
 def test_why_names_the_credentials_and_the_remedy(rig):
     target = rig.script(page())
     for _ in ("miss", "hit"):
-        [step] = credential_steps(rig, target, ANN, "X-Licence: ann")
-        assert step["headers"] == "cookie, x-licence"
+        [step] = credential_steps(rig, target, f"{ANN}; _ga=1", "X-Licence: ann")
+        assert step["headers"] == "cookie session, x-licence"
+        assert "cache.session_cookies" in step["remedy"]
         assert "Cache-Control: public" in step["remedy"]
         assert "cache.public" in step["remedy"]
     assert credential_steps(rig, target) == []
-    assert credential_steps(rig, rig.script(page("Cache-Control: public")), ANN) == []
+    assert credential_steps(rig, target, "Cookie: _ga=1") == []
+    [step] = credential_steps(rig, rig.script(page("Vary: Cookie")), "Cookie: _ga=1")
+    assert step["headers"] == "Vary: Cookie"
+    assert credential_steps(rig, rig.script(page("Cache-Control: public, max-age=60")), ANN) == []

@@ -147,7 +147,6 @@ def test_part_of_a_changed_resource_is_not_completed(rig: Rig) -> None:
         answer("Content-Range: bytes 4-9/11", 'ETag: "a"', body=b"456789", status=206),
         answer('ETag: "a"', body=b"456789", status=206),
         answer("Content-Range: bytes */10", status=416),
-        part(4, 9, "Cache-Control: no-store", 'ETag: "a"'),
     ],
 )
 def test_failed_completion_triggers_a_full_fetch(rig: Rig, wrong: bytes) -> None:
@@ -277,3 +276,11 @@ def test_a_post_replaces_what_a_get_had_stored(rig: Rig) -> None:
     assert rig.get(target).body == b"old"
     rig.post(target)
     assert (rig.get(target).body, rig.count(target)) == (b"new", 2)
+
+
+@pytest.mark.parametrize(("stored", "rest"), [((0, 3), (4, 9)), ((4, 9), (0, 3))])
+def test_a_remainder_that_sets_a_cookie_is_requested_once(rig, stored, rest):
+    target = rig.script(part(*stored), part(*rest, "Cache-Control: max-age=60", 'ETag: "a"', "Set-Cookie: a=b"))
+    ask(rig, target, f"{stored[0]}-{stored[1]}")
+    reply = rig.get(target)
+    assert (reply.status, reply.body, reply.header("set-cookie"), rig.count(target)) == (200, WHOLE, "a=b", 2)

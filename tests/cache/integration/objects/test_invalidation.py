@@ -165,7 +165,7 @@ restored.may_be_restored = lambda info: False
 """
 CREDENTIALS_ARE_IGNORED = """
 import agent.cache.http.storability as storability
-storability._owner_name = lambda request, rules, stated: b""
+storability._is_public = lambda rules, stated: True
 """
 CLOCKS_ARE_TRUSTED = """
 from agent.cache.objects.coherence import SkewRepair

@@ -33,7 +33,7 @@ class Origin:
 
     def _answer(self, request: Received) -> Any:
         number = len(self.asked(request.target))
-        headers = [("Cache-Control", "max-age=600"), *self.headers]
+        headers = [("Cache-Control", "public, max-age=600"), *self.headers]
         if request.target.startswith("/vary"):
             headers.append(("Vary", "X-Colour"))
         yield lambda: self.free.wait(60)

@@ -15,7 +15,7 @@ from tests.harness.shared_cache.agents import HOST, SharedCacheMesh, get, with_t
 from tests.harness.wait import wait_until
 
 TARGETS = [f"/hot/{number}" for number in range(40)]
-FRESH = response(b"x" * 500, headers=[("Cache-Control", "max-age=600")])
+FRESH = response(b"x" * 500, headers=[("Cache-Control", "public, max-age=600")])
 
 
 def seeded_by_first(upstream: Upstream, *names: str, **more: Any) -> SharedCacheMesh:

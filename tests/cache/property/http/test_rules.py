@@ -144,8 +144,8 @@ def test_variants_are_equal_exactly_where_the_values_mean_the_same(one: list[str
         return [f"{name}: {glue.join(line)}" for line in lines if line]
 
     same = sorted(value.lower() for value in one) == sorted(value.lower() for value in two) if weighted else one == two
-    assert (variant_of(vary, request(*written(one))) == variant_of(vary, request(*written(two)))) == same
-    assert variant_of(vary, request(*written(one))) != variant_of(vary, request())
+    assert (variant_of(vary, request(*written(one)), POLICY) == variant_of(vary, request(*written(two)), POLICY)) == same
+    assert variant_of(vary, request(*written(one)), POLICY) != variant_of(vary, request(), POLICY)
 
 
 class CacheMachine(RuleBasedStateMachine):
@@ -174,7 +174,7 @@ class CacheMachine(RuleBasedStateMachine):
         ask = request(f"X-Kind: {kind}", *wishes)
         key = b"web " + ask.authority + ask.target
         slot = self.store.find(key)
-        entry = slot.variants.get(variant_of(slot.vary, ask)) if slot is not None else None
+        entry = slot.select(ask, POLICY) if slot is not None else None
         if entry is not None and evaluate(entry, ask, self.now).kind == HIT:
             self.store.on_hit(entry)
             return b"".join(entry.body)

@@ -9,6 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from agent.cache.eviction import NAMES, Lru, Node, make_policy
 from agent.cache.eviction.base import NodeList
+from agent.cache.http.config import CachePolicy
+from agent.cache.http.credentials import CREDENTIALS
 from agent.cache.http.entry import Entry
 from agent.cache.http.partial_content import part_key
 from agent.cache.http.store import CacheStore
@@ -136,6 +138,7 @@ class StoreMachine(RuleBasedStateMachine):
             for entry in entries:
                 assert entry.key == key == slot.key and entry.vary == slot.vary
                 assert entry.queue != 0
+            assert slot.anonymous is (slot.variants.get(b"-") if slot.vary == (CREDENTIALS,) else None)
             found += entries
         return found
 
@@ -144,8 +147,8 @@ class StoreMachine(RuleBasedStateMachine):
         path=st.sampled_from(TARGETS),
         service=st.sampled_from(SERVICES),
         tags=st.sets(st.sampled_from(TAGS)),
-        vary=st.sampled_from([(), (), (b"x",), (b"y",)]),
-        variant=st.sampled_from([b"=1", b"=2", b"-"]),
+        vary=st.sampled_from([(), (), (b"x",), (b"y",), (CREDENTIALS,), (CREDENTIALS,)]),
+        variant=st.sampled_from([b"=1", b"=2", b"-", b"#ann", b"#bob"]),
         size=st.integers(0, 7_000),
         part=st.booleans(),
     )
@@ -167,8 +170,10 @@ class StoreMachine(RuleBasedStateMachine):
         assert kept or size > 6_000 or entry not in after
         for other in before:
             replaced = other.key == entry.key and (other.variant == entry.variant or other.vary != entry.vary)
-            if replaced:
+            if replaced and (kept or not entry.is_personal):
                 assert other not in after
+            elif entry.is_personal and not other.is_personal and other.fresh_until > 0.0:
+                assert other in after, "a personal copy displaces no shared entry"
         assert set(after) <= {*before, entry}
         self.held = after
 
@@ -257,7 +262,7 @@ class StoreMachine(RuleBasedStateMachine):
             assert (stats.entries, stats.bytes) == (len(own), sum(entry.size for entry in own))
         for entry in found:
             if entry.first >= 0 and not entry.vary:
-                assert store.find_part(entry.key.removesuffix(part_key(b"")), request()) is entry
+                assert store.find_part(entry.key.removesuffix(part_key(b"")), request(), CachePolicy()) is entry
 
 
 @pytest.mark.parametrize("name", NAMES)

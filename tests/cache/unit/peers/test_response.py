@@ -8,9 +8,10 @@ from hypothesis import strategies as st
 from agent.cache.http.config import CachePolicy
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import age_seconds
-from agent.cache.http.storability import decide_storage, make_entry
+from agent.cache.http.storability import decide_storage, make_entry, obeys_sharing_rule
 from agent.cache.peers.core import response
 from agent.cache.peers.core.response import Copy, Unreadable, is_shareable
+from agent.core.http.fields import make_field
 from agent.core.http.head import parse_request_head, parse_response_head
 
 NOW = 1_700_000_000.0
@@ -107,6 +108,24 @@ def test_fields_that_would_break_a_message_are_refused():
             response.decode(b"R" + msgspec.msgpack.encode(msgspec.structs.replace(written, fields=(line,))))
     with pytest.raises(Unreadable):
         response.decode(b"R" + msgspec.msgpack.encode(msgspec.structs.replace(written, reason=b"OK\r\nX: y")))
+
+
+@pytest.mark.parametrize(
+    ("control", "key", "is_usable"),
+    [
+        (b"max-age=60", b"web a.test/", False),
+        (b"public", b"web a.test/", False),
+        (b"public, max-age=0", b"web a.test/", False),
+        (b"public, max-age=60", b"web a.test/", True),
+        (b"s-maxage=60", b"web a.test/", True),
+        (b"max-age=60", b"web public a.test/", True),
+        (b"max-age=60", b"web a.test/\0 public x", False),
+    ],
+)
+def test_a_copy_for_every_caller_must_be_public(control, key, is_usable):
+    entry = entry_of(b"Cache-Control: max-age=60")
+    entry.key, entry.vary, entry.fields = key, (), [make_field(b"Cache-Control", control)]
+    assert obeys_sharing_rule(entry) == is_usable
 
 
 def test_a_copy_that_an_earlier_release_has_left_is_recognized():

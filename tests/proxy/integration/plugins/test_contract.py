@@ -37,7 +37,7 @@ def web(upstream: Upstream, **more: Any) -> dict[str, Any]:
 
 
 def stored(body: str = "ok", *headers: tuple[str, str]) -> bytes:
-    return response(body, headers=[("Cache-Control", "max-age=60"), *headers])
+    return response(body, headers=[("Cache-Control", "public, max-age=60"), *headers])
 
 
 def test_on_request_answers_before_the_cache_and_the_upstream(tmp_path: Path) -> None:

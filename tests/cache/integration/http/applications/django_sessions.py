@@ -26,7 +26,7 @@ def home(request):
     return HttpResponse("welcome back" if settings.SESSION_COOKIE_NAME in request.COOKIES else "welcome")
 
 
-@cache_control(public=True)
+@cache_control(public=True, max_age=60)
 def logo(request):
     return HttpResponse("logo")
 

@@ -7,5 +7,5 @@ app.get("/chats", (request, response) => {
   return key ? response.send(`the chats of ${key.replace("key-of-", "")}`) : response.sendStatus(401);
 });
 app.get("/home", (request, response) => response.send(request.get("X-Api-Key") ? "welcome back" : "welcome"));
-app.get("/logo", (request, response) => response.set("Cache-Control", "public").send("logo"));
+app.get("/logo", (request, response) => response.set("Cache-Control", "public, max-age=60").send("logo"));
 app.listen({ fd: Number(process.argv[2]) });
