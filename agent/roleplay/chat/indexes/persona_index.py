@@ -9,7 +9,7 @@ from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey
 from agent.roleplay.chat import words
-from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, recency
+from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, recency
 from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
 from agent.roleplay.chat.indexes import memory_model, message_index, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
@@ -25,12 +25,14 @@ class Removal(NamedTuple):
 
     @classmethod
     def of(cls, document: Document, change: Change | None) -> Removal | None:
-        """The messages that a change has removed. None for an edit, after which no message is gone."""
+        """The messages that a change has removed. None for an edit, after which no message or alternative is gone."""
         if change is None or change.removed_events is None or not document.exists:
             return cls(None, is_retention=False)
         written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
         gone = [message_id for message_id in change.removed_events if message_id not in written]
-        return cls(gone, is_retention=bool(written)) if gone else None
+        has_new_message = not written.issubset(change.removed_events)
+        is_deletion = any(entry.path == deleted_messages.MARKER for entry in change.adds)  # perhaps of only one alternative
+        return cls(gone, is_retention=has_new_message) if gone or is_deletion else None
 
 
 class PersonaIndex(CollectionIndex[Replica]):
