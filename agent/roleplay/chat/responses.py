@@ -117,7 +117,10 @@ class MessageMatches(Served):
 
 
 class Messages(Served):
+    """An empty page has the `deleted_traces` of the conversation's metadata."""
+
     messages: list[Message]
+    deleted_traces: NotRequired[list[list[int]]]
 
 
 class ConversationChanges(Page, Served):

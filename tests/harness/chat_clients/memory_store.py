@@ -139,7 +139,8 @@ class MemoryStore:
             return encode(self._context(decode(body, type=ContextQuery)))
         if handler == "conversations.history":
             events = self._events(name, all_branches="all_branches" in parameters)[-int(parameters["limit"]) :]
-            return encode({"messages": list(map(conversation.render, events))})
+            traces = [] if events else conversation.kept_traces(self._documents[name])
+            return encode({"messages": list(map(conversation.render, events)), "deleted_traces": traces})
         if handler == "conversations.edit_message":
             self._edit(name, parameters["id"].decode(), decode(body, type=MessageEdit))
         elif handler == "conversations.delete_message":

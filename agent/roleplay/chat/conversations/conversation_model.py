@@ -14,7 +14,7 @@ from agent.documents.crdt import plain
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import EditError, Editor, encode_value
 from agent.documents.crdt.entries import Entry, Kind
-from agent.documents.crdt.owners import former_of
+from agent.documents.crdt.owners import Former, former_of
 from agent.documents.crdt.partial import PartialDocument, has_duplicates, surplus
 from agent.documents.crdt.render import MISSING, value_at
 from agent.roleplay.chat.conversations import branches, deleted_branches, deleted_messages, forgetting
@@ -25,6 +25,7 @@ from agent.roleplay.chat.personas.model import METADATA_BYTES_MAX, ConversationE
 MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)
 ALTERNATIVES_MAX: Final = 100
+EMPTY_CHAT_TRACES_MAX: Final = 256
 LEASE_FIELD: Final = b'"streaming_until":'
 _POSITION: Final = re.compile(r"([0-7][0-9a-f]{15})([0-9a-f]{12,})")
 
@@ -307,19 +308,35 @@ def delete_for_good(
     latest = [event.key for event in editor.document.latest_events(MESSAGES, 2)]
     others = [key for key in (*latest, *last_shown) if key != message_id]
     delete(editor, message_id)
-    if not (stored and others):
+    if not stored:
         return
     deleted = merge_versions(stored)
     if streamed:
         deleted = deleted.with_version(replace(deleted.shown(), content=streamed))
-    last = merge_versions(editor.document.find_event(MESSAGES, others[-1]))
-    if (noted := forgetting.after_deleting(deleted, last, is_imported=is_imported)) is None:
+    last = merge_versions(editor.document.find_event(MESSAGES, others[-1])) if others else StoredMessage()
+    if (noted := forgetting.after_deleting(deleted, last, is_imported=is_imported and bool(others))) is None:
         return
     described = decode(encode(metadata(editor.document)))
     if isinstance(described, dict) and forgetting.is_title_of(deleted, described.get("title")):
         patch_metadata(editor, ConversationEdit({"title": None}))
     with suppress(EditError):  # the deletion holds even if the metadata is full
-        edit(editor, last.id, MessageEdit(metadata=noted), now)
+        if others:
+            edit(editor, last.id, MessageEdit(metadata=noted), now)
+        else:
+            _keep_traces(editor, forgetting.read(noted, forgetting.DELETED), stored[0].subject)
+
+
+def _keep_traces(editor: Editor, traces: list[forgetting.Trace], user: str) -> None:
+    """Keep the latest traces in the metadata of a conversation that has no message left to hold them."""
+    editor.default_subject(user)
+    editor.remove((*METADATA, forgetting.DELETED))
+    editor.set_plain((*METADATA, forgetting.DELETED), traces[-EMPTY_CHAT_TRACES_MAX:], Former())
+
+
+def kept_traces(document: Document) -> list[forgetting.Trace]:
+    """Return the traces from when the conversation last lost all its messages."""
+    described = decode(encode(metadata(document)))
+    return forgetting.read(described, forgetting.DELETED) if isinstance(described, dict) else []
 
 
 def remove(editor: Editor, message_id: str) -> None:

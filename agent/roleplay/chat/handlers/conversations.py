@@ -20,7 +20,7 @@ from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
 from agent.documents.keys import DocumentKey, check_name
 from agent.roleplay.chat.conversations import conversation_model as conversation
-from agent.roleplay.chat.conversations import history, importing, recency, redaction, repeated_imports
+from agent.roleplay.chat.conversations import forgetting, history, importing, recency, redaction, repeated_imports
 from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.deletion_fence import edit_unless_deleted, is_from_user
@@ -159,6 +159,7 @@ class ConversationApi:
             raise bad("before", before, "neither `after` nor `oldest` with it")
         newest = 0 if before or is_forwards else limit
         selection = Selection().add(MESSAGES, keys=[before, after], newest=newest)
+        traces: list[forgetting.Trace] = []
 
         def read(replica: Replica) -> Versioned[list[Raw]]:
             if is_forwards:
@@ -167,6 +168,8 @@ class ConversationApi:
             else:
                 end = _place(replica, key, "before", before) if before else None
                 page = history.before(replica, key, end, limit, all_branches=all_branches)
+            if not page:
+                traces[:] = replica.inspect(key, conversation.kept_traces)
             return Versioned(list(map(conversation.render, page)), replica.version(key))
 
         async def read_page() -> Versioned[list[Raw]]:
@@ -177,7 +180,8 @@ class ConversationApi:
 
         required = self._requests.requirement(call, key)
         served = await self._requests.consistency.read(key, required, read_page)
-        return {"messages": served.value, **envelope(served, required)}
+        response = {"messages": served.value, **envelope(served, required)}
+        return {**response, forgetting.DELETED: traces} if traces else response
 
     async def latest_in_memory(self, call: Call, name: str, limit: int) -> list[Entry] | None:
         """Return the end of the history at the request's consistency level, if that needs no read."""

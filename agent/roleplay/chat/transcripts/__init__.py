@@ -10,5 +10,6 @@ message's metadata:
 - `quoted_spans`: a CRC-32 of `content`, then the start and end of each part that recall may quote.
 - `client_notes`: what a reply's request has shown about the client, as checksums and counts.
 - `forgotten`, `deleted_traces` and `edited_traces`: CRC-32 checksums of removed or replaced text and its sentences. Those of a deleted
-  message are with the message that was then the last, and go if its branch or version is deleted.
+  message are with the message that was then the last, and go if its branch or version is deleted. Once no message is left, they are
+  in the conversation's metadata.
 """

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import MsgspecError, Raw, Struct
 from msgspec.json import Decoder, decode, encode
 
+from agent.roleplay.chat.conversations.forgetting import Trace
 from agent.roleplay.chat.conversations.hidden_branches import Placed
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.personas import stories
@@ -23,6 +24,7 @@ _decode_message = Decoder(StoredMessage).decode
 
 class _Page(Struct):
     messages: list[Raw]
+    deleted_traces: list[Trace] = []
 
 
 class _Position(Struct):
@@ -45,6 +47,8 @@ class PersonaCalls:
         self.timeout_s = timeout_s
         self.time_zone = ""
         """The user's, for recall. Empty: the owner's default."""
+        self.emptied: dict[str, list[Trace]] = {}
+        """By conversation, the traces of those that `history` has found without any message left."""
         self.has_token = bool(token)
         self._routes = routes
         self._shared_parameters = {TOKEN_PARAMETER: token} if token else {}
@@ -90,6 +94,8 @@ class PersonaCalls:
 
     async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
         page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))
+        if page.deleted_traces:
+            self.emptied[conversation] = page.deleted_traces
         return list(map(read_message, page.messages))
 
     async def all_branches(self, conversation: str, limit: int, before: str = "") -> list[Placed]:

@@ -293,8 +293,14 @@ class Recognition:
         """Return what is left of the removed messages of this chat, and of those that it copies."""
         others = self._histories | self._logs
         own = others.pop(chat.conversation, [])
+        if traces := self.traces_without_message(chat.conversation):
+            own = self._kept([StoredMessage(content="", metadata={forgetting.DELETED: traces})])
         originals = [one for one in others.values() if traces_in(one) and self._copies(one)]
         return RemovedText(chat.alignment.place, own, originals)
+
+    def traces_without_message(self, conversation: str) -> list[forgetting.Trace]:
+        """Return the traces of a chat whose messages have all been deleted."""
+        return self._calls.emptied.get(conversation, [])
 
     def regenerates_forgotten(self, text: str) -> bool:
         """Tell whether a new message was forgotten after the same reply, as in a fork's original."""
@@ -314,11 +320,13 @@ class Recognition:
         return False
 
     def _forgot_opening(self, text: str) -> bool:
-        """Tell whether a chat that the user has just written in began with this forgotten text."""
+        """Tell whether a chat that the user has just written in began with this forgotten or deleted text."""
         for conversation, history in self._histories.items():
             opening = _before_first_reply(history)
+            lacks_question = all(kept.role != USER for kept in opening)
+            traces = traces_in(opening) + (deleted_traces_in(history) if lacks_question else [])
             is_current = self._written_at(conversation) >= time.time() - CURRENT_S
-            if is_current and forgetting.is_copy(text, traces_in(opening), exactly=True):
+            if is_current and forgetting.is_copy(text, traces, exactly=True):
                 return True
         return False
 

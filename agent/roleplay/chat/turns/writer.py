@@ -217,6 +217,8 @@ class ChatWriter:
         recognition = self._recognition
         notes = replace(alignment.notes(), instruction=recognition.instruction, device=recognition.device)
         metadata[NOTES] = to_builtins(notes)
+        if traces := recognition.traces_without_message(self._chat.conversation):
+            metadata = forgetting.with_deleted(metadata, traces)
         reply = new_reply(self._calls, self._request, self._chat.conversation, metadata)
         prefill = alignment.prefill
         replaced = None if self._may_keep_original() else next(iter(alignment.place.abandoned), None)
@@ -288,6 +290,8 @@ class ChatWriter:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
         if self._removed.traces and self._is_newest(sent):
+            if self._request.store == "always":
+                return False  # the caller asks again
             if not place.history and self._recognition.regenerates_forgotten(sent.traced_text):
                 return True
             is_copy = forgetting.is_copy(sent.traced_text, self._removed.traces, exactly=True)
@@ -301,8 +305,11 @@ class ChatWriter:
             return True
         if place.abandoned and len(sent.text) >= DISTINCTIVE_LETTERS and place.was_deleted(sent):
             return True  # its reply was deleted too
-        if not place.is_named:
-            return place.last is not None and forgetting.DELETED in place.last.metadata
+        if self._recognition.traces_without_message(self._chat.conversation):
+            return True
+        follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
+        if not place.is_named or (follows_deletion and not place.is_appended):
+            return follows_deletion
         opening = self._recognition.opening_of(self._chat) if place.starts_again else None
         earlier = place.history
         if opening is not None and self._removed.may_belong_to(opening, sent):

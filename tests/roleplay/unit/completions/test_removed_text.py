@@ -123,12 +123,24 @@ def test_a_new_start_after_a_removed_first_message_is_stored_once(remove):
     assert list(filter(None, stored(store)[0])) == texts("g1 u2 g2 u7 g7 u8 g8")
 
 
-def test_a_deleted_first_message_stays_away_when_its_reply_is_regenerated():
+@pytest.mark.parametrize(("chat", "places"), [("", [0]), ("day", [0]), ("day", [0, 0]), ("day", [1, 0])])
+def test_a_deleted_first_message_stays_away_when_its_reply_is_regenerated(chat, places):
     store = MemoryStore()
-    store.delete(play(store, ["u1 g1"], "day"), 0)
-    play(store, ["u1 g2", "u1 g3", "u1 g3 u4 g4"], "day")
+    name = play(store, ["u1 g1"], chat)
+    for place in places:
+        store.delete(name, place)
+    play(store, ["u1 g2", "u1 g3", "u1 g3 u4 g4"], chat)
     assert sentence("u1") not in store.export()
-    assert stored(store)[0][-3:] == texts("g3 u4 g4")
+    assert stored(store)[-1][-3:] == texts("g3 u4 g4")
+
+
+def test_a_chat_without_any_message_left_stores_only_new_ones():
+    store = MemoryStore()
+    name = play(store, [turns(1), turns(2)], "day")
+    for _ in range(4):
+        store.delete(name, 0)
+    play(store, [turns(3), turns(4)], "day")
+    assert list(filter(None, stored(store)[0])) == texts("u3 g3 u4 g4")
 
 
 def skipped(store, script, chat):
@@ -201,7 +213,7 @@ def test_a_clients_own_text_is_not_reported_as_an_edit(remove, script):
 
 @pytest.mark.parametrize(
     ("remove", "chat"),
-    [(MemoryStore.forget, ""), (MemoryStore.forget, "day"), (MemoryStore.delete, "day")],
+    [(MemoryStore.forget, ""), (MemoryStore.forget, "day"), (MemoryStore.delete, ""), (MemoryStore.delete, "day")],
 )
 def test_going_back_to_the_first_reply_restores_no_removed_question(remove, chat):
     store = chat_without(remove, 0, chat)
@@ -279,9 +291,19 @@ def test_going_back_to_a_deleted_turn_restores_no_question(chat, length):
     assert list(filter(None, stored(store)[-1])) == texts(f"{turns(2)} g98 u77 g77")
 
 
-def test_a_named_chat_can_delete_its_last_turn_and_ask_again():
-    store = chat_without_turn(4, "day")
-    assert skipped(store, f"{turns(3)} u4", "day") == 0
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_regenerating_a_deleted_last_turn_restores_no_question(chat):
+    store = chat_without_turn(4, chat)
+    assert skipped(store, f"{turns(3)} u4", chat) == 1
+    play(store, [f"{turns(3)} u4 g98", f"{turns(3)} u4 g98 u5 g5"], chat)
+    assert sentence("u4") not in store.export()
+    assert list(filter(None, stored(store)[-1])) == texts(f"{turns(3)} g98 u5 g5")
+
+
+@pytest.mark.parametrize("chat", ["", "day"])
+def test_a_caller_can_delete_the_last_turn_and_ask_again(chat):
+    store = chat_without_turn(4, chat)
+    assert store.complete(payloads(f"{turns(3)} u4"), [sentence("g99")], chat, "always").skipped == 0
     assert stored(store) == [texts(f"{turns(3)} u4 g99")]
 
 
