@@ -8,8 +8,10 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from types import EllipsisType
 from typing import Any, Final, Literal
 
+from pilotfish.conditions import given_conditions
 from pilotfish.errors import InvalidRequest, NotConfigured, SidecarError, error_of
 from pilotfish.transport import Call, Transport, duration, json_body, may_pass, new_watch_id, segment
 from pilotfish.update import Update
@@ -406,10 +408,10 @@ async def _absent(documents: Documents, collection: str, options: Mapping[str, s
     return absent
 
 
-def _conditions(if_match: str | None, *, if_absent: bool) -> dict[str, str]:
-    if if_match == "":
-        raise InvalidRequest("if_match: expected the etag of a snapshot", "bad_request")
-    return {**({"If-Match": if_match} if if_match else {}), **({"If-None-Match": "*"} if if_absent else {})}
+def _conditions(if_match: str | EllipsisType | None, *, if_absent: bool) -> dict[str, str]:
+    given = given_conditions(if_match=if_match, if_absent=if_absent)
+    headers = {"If-Match": given["if_match"]} if given else {}
+    return headers | {"If-None-Match": "*"} if if_absent else headers
 
 
 class Document:
@@ -437,7 +439,13 @@ class Document:
         return None if "error" in response else _snapshot(response, response)
 
     async def update(
-        self, update: Update, *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None, if_absent: bool = False
+        self,
+        update: Update,
+        *,
+        subject: str = "",
+        ttl_s: float | None = None,
+        if_match: str | EllipsisType | None = ...,
+        if_absent: bool = False,
     ) -> Receipt:
         """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure.
 
@@ -454,14 +462,14 @@ class Document:
         *,
         subject: str = "",
         ttl_s: float | None = None,
-        if_match: str | None = None,
+        if_match: str | EllipsisType | None = ...,
         if_absent: bool = False,
     ) -> Receipt:
         """Replace the document with a JSON object. The options are those of `update`."""
         return await self._write("PUT", dict(value), subject, ttl_s, _conditions(if_match, if_absent=if_absent))
 
     async def patch(
-        self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None
+        self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | EllipsisType | None = ...
     ) -> Receipt:
         """Apply a JSON merge patch: objects merge, None removes a field, and other values replace it."""
         return await self._write("PATCH", dict(changes), subject, ttl_s, _conditions(if_match, if_absent=False))
@@ -475,7 +483,7 @@ class Document:
         response = await self._request(method, body, headers, **query)
         return Receipt(response["consistency"], response["degraded"])
 
-    async def delete(self, *, if_match: str | None = None) -> Receipt:
+    async def delete(self, *, if_match: str | EllipsisType | None = ...) -> Receipt:
         response = await self._request("DELETE", None, _conditions(if_match, if_absent=False))
         return Receipt(response["consistency"], response["degraded"])
 

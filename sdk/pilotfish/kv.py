@@ -1,8 +1,10 @@
 """The key-value store: `sidecar.kv`."""
 
 from collections.abc import AsyncIterator
+from types import EllipsisType
 from typing import Any, Final
 
+from pilotfish.conditions import given_conditions
 from pilotfish.errors import CompareFailed, error_of
 from pilotfish.transport import Api, duration, segment
 from pilotfish.types import Consistency, Item, Octets, Page, Written, octets, to_json
@@ -72,8 +74,8 @@ class Kv:
         *,
         ttl_s: float | None = None,
         lease: int | None = None,
-        if_revision: int | None = None,
-        if_version: int | None = None,
+        if_revision: int | EllipsisType | None = ...,
+        if_version: int | EllipsisType | None = ...,
         if_absent: bool = False,
         fast: bool = False,
         timeout_s: float | None = None,
@@ -117,7 +119,12 @@ class Kv:
         return Written(int(fields["revision"]), int(fields["version"]))
 
     async def delete(
-        self, key: Octets, *, if_revision: int | None = None, if_version: int | None = None, timeout_s: float | None = None
+        self,
+        key: Octets,
+        *,
+        if_revision: int | EllipsisType | None = ...,
+        if_version: int | EllipsisType | None = ...,
+        timeout_s: float | None = None,
     ) -> bool:
         """Delete a key and return whether it existed."""
         query = _conditions(if_revision, if_version, if_absent=False)
@@ -264,12 +271,8 @@ def _path(key: Octets) -> str:
     return f"/v1/kv/{segment(key)}"
 
 
-def _conditions(if_revision: int | None, if_version: int | None, *, if_absent: bool) -> dict[str, str]:
-    query: dict[str, str] = {}
-    if if_revision is not None:
-        query["if_revision"] = str(if_revision)
-    if if_version is not None:
-        query["if_version"] = str(if_version)
+def _conditions(if_revision: int | EllipsisType | None, if_version: int | EllipsisType | None, *, if_absent: bool) -> dict[str, str]:
+    query = given_conditions(if_revision=if_revision, if_version=if_version, if_absent=if_absent)
     if if_absent:
         query["if_absent"] = "true"
     return query

@@ -6,9 +6,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from os import urandom
+from types import EllipsisType
 from typing import Any, Final, Literal, overload
 
 from pilotfish.codecs import JSON, Codec
+from pilotfish.conditions import given_conditions
 from pilotfish.errors import (
     AgentUnreachable,
     CompareFailed,
@@ -131,14 +133,14 @@ class Namespace[T]:
         tags: Iterable[str] = (),
         data_type: DataType | None = None,
         affinity: str | None = None,
-        if_version: str = "",
+        if_version: str | EllipsisType | None = ...,
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Put:
         """Store an object. If `if_version` or `if_absent` fails, raises CompareFailed with the current `version`."""
         options = Options(ttl_s, stale_s, tag_names(tags), data_type, affinity)
         headers = {}
-        if if_absent or if_version:
+        if given_conditions(if_version=if_version, if_absent=if_absent) or if_absent:
             headers = {"If-None-Match": "*"} if if_absent else {"If-Match": f'"{if_version}"'}
             headers["Idempotency-Key"] = urandom(12).hex()  # makes a retry safe if the response is lost
         data = await self._api.pacer.encode(self._codec.encode, value)

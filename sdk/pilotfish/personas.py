@@ -74,7 +74,8 @@ def _floats(embedding: Iterable[float] | None) -> list[float] | None:
 
 def _whose(user: str | None, all_users: bool) -> dict[str, str]:
     """The query of a listing. The agent refuses one that names nobody, such as with an ID that the application failed to find."""
-    return {"user": user or "", "all_users": "true" if all_users else "false"}
+    query = {"user": user} if user else {}
+    return query | {"all_users": "true"} if all_users else query
 
 
 def _character_owner(user: str | EllipsisType | None) -> str | None:

@@ -34,7 +34,7 @@ from agent.roleplay.chat.personas import ids, model
 from agent.roleplay.chat.personas.erasure_fence import ErasureFence
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION
-from agent.roleplay.chat.personas.request_names import check_owner, new_id, persona_name, required_id
+from agent.roleplay.chat.personas.request_names import check_owner, new_id, optional_user, persona_name, required_id
 from agent.roleplay.chat.personas.routing import user_in
 from agent.roleplay.chat.replies.live import Replies, ReplyKey
 from agent.runtime.api.call import Call
@@ -390,7 +390,7 @@ class ConversationApi:
         return await self._requests.write(call, self._key(call), Editor.delete)
 
     async def list_of_persona(self, call: Call) -> Response:
-        prefix, user = _optional_name(call, "prefix"), _optional_name(call, "user")
+        prefix, user = _optional_name(call, "prefix"), optional_user(call)
         if not (prefix or user or call.plan.flag("all_users")):
             raise ApiError(400, "bad_request", "expected `user` or `prefix`, or `all_users=true` for every user's conversations", NO)
         return await self._list(call, ids.conversation_id(persona_name(call), prefix), user)

@@ -30,3 +30,13 @@ def check_owner(conversation: str, user: str) -> None:
     """Refuse a conversation that is named for a user with a slash: `acme/cy/inn` belongs to `acme`, whose prompts would quote it."""
     if "/" in user and f"{conversation}/".startswith(f"{user}/"):
         raise bad("user", user, "a name without a slash, since a conversation belongs to the user before its first slash")
+
+
+def optional_user(call: Call) -> str:
+    """Return the `user` of a listing, or an empty string. A blank one is refused, or a missing variable would list every user's data.
+
+    Beside `all_users`, which is how the Python SDK of 0.9 sends every listing, it counts as absent.
+    """
+    user = call.plan.text("user")
+    is_absent = "user" not in call.plan.parameters or (not user and "all_users" in call.plan.parameters)
+    return "" if is_absent else check_name("user", user)

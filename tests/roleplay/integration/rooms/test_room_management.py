@@ -221,7 +221,7 @@ def test_a_deleted_room_takes_its_versions(agent, sidecar, name, is_conditional)
     write_story(sidecar, neighbour, "kept")
     write_story(sidecar, name, "regretted")
     document = sidecar.documents.document("rooms", name)
-    document.delete(if_match=document.get().etag if is_conditional else None)
+    document.delete(if_match=document.get().etag if is_conditional else ...)
     assert sidecar.rooms.versions(name) == []
     with pytest.raises(NotFound):
         sidecar.rooms.content(name, version="draft")
