@@ -40,7 +40,7 @@ from agent.runtime.ticks import next_tick
 STEP_PARTITIONS: Final = {Phase.WRITE: 2, Phase.READ: 8}
 """Checking an erasure takes less than a quarter of the statements that carrying it out does."""
 NOT_COVERED: Final = (
-    "existing backups, and PostgreSQL's WAL and unvacuumed rows",
+    "existing backups, PostgreSQL's WAL and unvacuumed rows, and vectors in segments that Qdrant has yet to rewrite",
     "the application's SQL tables",
     "keys, objects and cached responses",
     "text in rooms and documents that the subject does not own",

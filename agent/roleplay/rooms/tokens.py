@@ -27,6 +27,8 @@ class Grant(NamedTuple):
             raise RoomError(CloseCode.DELETED, "the room was erased")
         if self.user in admission.removed and (self.issued_at or 0.0) <= admission.removed[self.user]:
             raise RoomError(CloseCode.FORBIDDEN, "the user was removed from the room")
+        if self.user == "" and self.issued_at is not None and self.issued_at <= max(admission.removed.values(), default=0.0):
+            raise RoomError(CloseCode.UNAUTHORIZED, "the token names no user, so it has expired with a user's removal")
 
 
 def issue(grant: Grant, secret: str) -> str:

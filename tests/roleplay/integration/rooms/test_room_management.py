@@ -99,6 +99,15 @@ def test_a_removed_user_needs_a_new_token(yjs, agent, public, sidecar, name):
     yjs.join(public, name, "forgiven", token=sidecar.rooms.token(name, "write", user="troll"))
 
 
+def test_a_removal_expires_the_tokens_that_name_no_user(yjs, public, sidecar, name):
+    token = sidecar.rooms.token(name, "write")
+    yjs.join(public, name, "troll", token=token)
+    sidecar.rooms.remove(name, "troll")
+    yjs.expect("troll.closes", [4401])
+    assert refusal(yjs, public, name, token) == [4401]
+    yjs.join(public, name, "renewed", token=sidecar.rooms.token(name, "write"))
+
+
 def test_an_offline_copy_of_an_erased_room_is_refused(yjs, api, public, sidecar, name):
     room = f"{name}/diary"
     token = sidecar.rooms.token(room, "write")
