@@ -139,6 +139,23 @@ test("a user client outlasts an error page from the backend, and changes its use
   assert.deepEqual((await all(sage.conversations())).map(({ metadata }) => metadata), [{ title: "Hello" }]);
 });
 
+test("a user client serves nothing of the former account, even with a valid token", async () => {
+  let user = "kim";
+  const token = () => sidecar.userToken(user, { collections: { notes: "write" } });
+  const client = new UserClient({ url: `http://${process.env.BROWSER_LISTENER}`, token, timeout_s: 60 });
+  const note = client.documents.document("notes", "kim");
+  await note.put({ secret: 1 });
+  const watch = note.watch();
+  assert.deepEqual((await watch.next()).value?.value, { secret: 1 });
+  const switched = { name: "AccessDenied", code: "user_changed" };
+  const waiting = assert.rejects(watch.next(), switched);
+  user = "lou";
+  await assert.rejects(note.get(), switched);
+  await assert.rejects(note.watch().next(), switched);
+  await waiting;
+  client.close();
+});
+
 test("values that JSON would lose are refused, and float arrays are embeddings", async () => {
   for (const lost of [new Map([[1, 2]]), new Set([1]), Promise.resolve(1), new Uint8Array(1)]) {
     await assert.rejects(documents.document("notes", "lost").put({ nested: [lost] }), TypeError);
