@@ -1,15 +1,19 @@
-"""The folder in which private agents keep their documents, and the locks with which several programs share it.
+"""The folder in which private agents keep their documents, and the locks with which a program's processes share it.
 
 Only one agent can open the documents. Each manager that uses it holds a shared lock on `users.lock`. The agent waits for the exclusive
 lock, and exits when it has it. So it outlasts the manager that started it while others remain, and none even if all are killed.
 """
 
 import os
+import sqlite3
 import sys
+import sysconfig
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from hashlib import blake2b
 from pathlib import Path
+from shlex import quote
 from typing import BinaryIO, Final
 
 from pilotfish.errors import AgentUnreachable
@@ -21,13 +25,49 @@ WAIT_S: Final = 90.0
 """For another program's agent to start or to stop."""
 
 
-def default_path() -> Path:
+def default_path(manager_id: str) -> Path:
+    """Return the folder of this project's managers with this ID. Raises RuntimeError if there is none, or the user must choose."""
+    project = _project()
+    digest = blake2b(os.fsencode(f"{project}\0{manager_id}"), digest_size=8).hexdigest()
+    own = _data_home() / "managers" / f"{project.name[:40]}-{digest}"
+    shared = _data_home() / "manager"
+    if not own.exists() and _has_personas(shared):
+        raise RuntimeError(
+            f"{shared} has data that version 0.9 stored for all programs, without recording whose it is. "
+            f"If it is this program's, run `mkdir -p {quote(str(own.parent))} && mv {quote(str(shared))} {quote(str(own))}`. "
+            f"To start without it, run `mkdir -p -m 700 {quote(str(own))}`"
+        )
+    return own
+
+
+def _project() -> Path:
+    """The folder of the running script. It is the working folder for a module, or for an installed command such as uvicorn."""
+    main = sys.modules.get("__main__")
+    script = Path(getattr(main, "__file__", "")).absolute()
+    is_installed = script.parent.name == "bin" or script.is_relative_to(sysconfig.get_path("purelib"))
+    is_script = script.is_file() and getattr(main, "__spec__", None) is None
+    return script.parent.resolve() if is_script and not is_installed else Path.cwd()
+
+
+def _has_personas(folder: Path) -> bool:
+    """Tell whether a store of 0.9 may hold memories or emotions. Its manager created one even if it only cached and routed."""
+    store = folder / "documents.sqlite"
+    if not store.exists():
+        return False
+    try:
+        with closing(sqlite3.connect(f"{store.as_uri()}?mode=ro", uri=True)) as database:
+            return bool(database.execute("SELECT 1 FROM partition_documents WHERE collection = 'personas' LIMIT 1").fetchall())
+    except sqlite3.Error:
+        return True
+
+
+def _data_home() -> Path:
     """Raises RuntimeError if there is no home folder."""
     chosen = Path(os.environ.get("XDG_DATA_HOME", ""))
     if chosen.is_absolute():
-        return chosen / "pilotfish" / "manager"
+        return chosen / "pilotfish"
     usual = "Library/Application Support" if sys.platform == "darwin" else ".local/share"
-    return Path.home() / usual / "pilotfish" / "manager"
+    return Path.home() / usual / "pilotfish"
 
 
 def _try_lock(file: BinaryIO, kind: int) -> bool:

@@ -50,7 +50,7 @@ class DistributedSystemsManager:
         for key, reason in self.unused_config.items():
             _log.warning("Pilotfish: config key %s is unused: %s", key, reason)
         service = self._config.service if self._config.service in settings["services"] else ""
-        self.ai_consensus_manager = AIConsensusManager(self._portal, self._documents)
+        self.ai_consensus_manager = AIConsensusManager(self._portal, self._documents, self._refusal)
         self.cache_manager = CacheManager(self._portal, self._sidecar.objects)
         self.load_balancer = LoadBalancer(self._portal, self._admin, service, self._private_api)
 
@@ -58,6 +58,7 @@ class DistributedSystemsManager:
         values = self._config.values
         api, admin = values.get("sidecar.api"), values.get("sidecar.admin")
         self._private_api = ""
+        self._refusal = ""
         documents_api = api
         self.is_private = not has_sidecar(self._config)
         if self.is_private:
@@ -65,6 +66,7 @@ class DistributedSystemsManager:
             cleanup.callback(agent.stop)
             api, admin, self._private_api = agent.api, agent.admin, agent.api
             documents_api = agent.documents_api
+            self._refusal = agent.refusal
             _log.warning(
                 "Pilotfish: no sidecar found, so a private agent was started (pid %d). Nothing is replicated.%s%s",
                 agent.pid,

@@ -61,16 +61,15 @@ def _is_listening(address: Address) -> bool:
         return probe.connect_ex(address.socket or (url.host, url.port)) == 0
 
 
-def _open_data_folder(config: ManagerConfig) -> DataFolder | None:
-    """Without a usable default folder, the manager still caches and routes."""
+def _open_data_folder(config: ManagerConfig) -> DataFolder | str:
+    """Return the folder, or why there is no default one. The manager then still caches and routes."""
     chosen = config.values.get("data_dir")
     try:
-        return DataFolder(Path(chosen) if chosen else default_path())
+        return DataFolder(Path(chosen) if chosen else default_path(config.values.get("manager_id", "")))
     except (OSError, RuntimeError) as error:
         if chosen:
             raise AgentUnreachable(f"the private agent cannot use data_dir: {error}", "unreachable") from None
-        _log.warning("Pilotfish: memories and emotions are refused until you set data_dir, because there is no data folder: %s", error)
-        return None
+        return f"memories and emotions are refused until you set data_dir, because there is no data folder: {error}"
 
 
 class PrivateAgent:
@@ -87,12 +86,17 @@ class PrivateAgent:
         self._has_documents = False
         self._process: subprocess.Popen[bytes] | None = None
         self.data: DataFolder | None = None
+        self.refusal = ""
+        """Why there is no `data`."""
         try:
-            self.data = _open_data_folder(config)
-            if self.data is None:
+            opened = _open_data_folder(config)
+            if isinstance(opened, str):
+                self.refusal = opened
+                _log.warning("Pilotfish: %s", opened)
                 self._start(config)
             else:
-                self._start_with_data(config, self.data)
+                self.data = opened
+                self._start_with_data(config, opened)
         except BaseException:
             self.stop()
             raise

@@ -75,7 +75,7 @@ def test_examples_run_on_a_private_agent(caplog):
     assert not psutil.pid_exists(int(re.search(r"private agent was started \(pid (\d+)", caplog.text)[1]))
 
 
-def test_programs_share_the_default_data_at_once_and_in_the_next_run(tmp_path, caplog):
+def test_a_programs_managers_share_the_default_data_at_once_and_in_the_next_run(tmp_path, caplog):
     def remember(manager, text):
         asyncio.run(manager.ai_consensus_manager.propose_ai_memory_update("mira", text, text, user_id="ann"))
         return {memory.content for memory in asyncio.run(manager.ai_consensus_manager.get_ai_memories("mira", user_id="ann"))}
@@ -89,10 +89,38 @@ def test_programs_share_the_default_data_at_once_and_in_the_next_run(tmp_path, c
             assert remember(second, "b") == {"a", "b"}
     with DistributedSystemsManager({"region": "us"}) as later:
         assert remember(later, "c") == {"a", "b", "c"}
-    assert (tmp_path / "home/pilotfish/manager").stat().st_mode & 0o777 == 0o700
+    (folder,) = (tmp_path / "home/pilotfish/managers").iterdir()
+    assert folder.stat().st_mode & 0o777 == 0o700
     pids = map(int, re.findall(r"private agent was started \(pid (\d+)", caplog.text))
     for pid in pids:
         wait_until(lambda pid=pid: not psutil.pid_exists(pid), "the private agent to exit")
+
+
+def test_each_project_and_manager_id_has_its_own_folder(tmp_path):
+    def folder(project, manager_id="", working_folder="."):
+        script = tmp_path / project / "app.py"
+        script.parent.mkdir(exist_ok=True)
+        script.write_text(f"from pilotfish.distributed.data_folder import default_path\nprint(default_path({manager_id!r}))")
+        return subprocess.check_output([sys.executable, script], cwd=tmp_path / working_folder, text=True)
+
+    first = folder("inn")
+    assert first == folder("inn", working_folder="inn")
+    assert len({first, folder("shop"), folder("inn", "other")}) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("choice", "expected"), [(0, ["Likes tea"]), (1, [])], ids=["mine", "another's"])
+def test_the_store_that_all_programs_shared_is_neither_guessed_nor_passed_over(tmp_path, choice, expected):
+    def memories(manager):
+        return [memory.content for memory in asyncio.run(manager.ai_consensus_manager.get_ai_memories("mira", user_id="7"))]
+
+    with DistributedSystemsManager({"data_dir": tmp_path / "home/pilotfish/manager"}) as manager:
+        asyncio.run(manager.ai_consensus_manager.propose_ai_memory_update("mira", "m", "Likes tea", user_id="7"))
+    with DistributedSystemsManager() as manager, pytest.raises(SidecarError) as refusal:
+        memories(manager)
+    subprocess.run(["sh", "-c", re.findall("`(.+?)`", str(refusal.value))[choice]], check=True)
+    with DistributedSystemsManager() as manager:
+        assert memories(manager) == expected
 
 
 def test_without_a_data_folder_memories_are_refused_and_the_cache_works(tmp_path, caplog):
