@@ -17,6 +17,7 @@ from agent.documents.crdt.editor import EditError, Editor
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.crdt.partial import DUPLICATES_MAX, IncompleteError, Selection, duplicates_of
 from agent.documents.crdt.render import count_conflicts
+from agent.documents.crdt.repeats import Repeat
 from agent.documents.edits import edit_of
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.clock import EMPTY, CausalClock
@@ -41,7 +42,8 @@ CHANGE_BYTES_MAX: Final = 7 * 1024 * 1024
 INDEX_BYTES_PER_ENTRY: Final = 1200
 REMOVED_EVENTS_MAX: Final = 256
 INBOX_BYTES_WANTED: Final = 512 * 1024
-_REPEATABLE: Final = frozenset({Kind.COUNTER, Kind.LOG, Kind.TEXT, Kind.LIST})
+REPEAT_CHANGES_MAX: Final = 1000
+"""How many of a document's latest changes are searched for the writes that a repeated one has replaced."""
 
 decode_entry = Decoder(Entry).decode
 decode_change = Decoder(Change).decode
@@ -93,8 +95,8 @@ def memory_size(document: Document) -> int:
 
 
 def may_repeat(change: Change) -> bool:
-    """Whether a second run of the change's request, at another replica, could add to its effect."""
-    return bool(change.request) and any(entry.kind in _REPEATABLE for entry in change.adds)
+    """Whether another replica may have run the change's request too."""
+    return bool(change.request) and not change.request.startswith(RequestPrefix.UNDO)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -473,18 +475,44 @@ class Replica(ABC):
             stats.record_skew(f"replica {change.origin[:12]}", ahead_s)
         if change.collection == ERASURES:
             self.on_erasure(change.document, {**self.clock(ERASURES).seen, change.origin: change.sequence - 1})
-        elif may_repeat(change) and self.clock(change.collection).seen.get(self.origin, 0) > change.parents.get(self.origin, 0):
-            self._undo_repeat(change)
+        elif may_repeat(change) and self._meets_own_writes(change):
+            self._undo_repeats(change)
 
-    def _undo_repeat(self, other: Change) -> None:
-        """If this replica ran the same request before it learned of `other`, the later of the two reverses its own."""
-        key = DocumentKey(other.collection, other.document)
-        for own in self.changes_of_request(key, other.request):
-            is_later = (own.stamp, own.origin) > (other.stamp, other.origin)
-            if own.origin == self.origin and own.effects and own.fingerprint == other.fingerprint and is_later:
-                undo = partial(Editor.undo, effects=own.effects)
-                subject = max(effect.subject for effect in own.effects)
-                self.write(key, Write(undo, subject, RequestPrefix.UNDO + own.request, own.fingerprint, unlimited=True))
+    def _meets_own_writes(self, change: Change) -> bool:
+        """Whether a peer's change is concurrent with a write of this replica, or replaces one."""
+        is_concurrent = self.clock(change.collection).seen.get(self.origin, 0) > change.parents.get(self.origin, 0)
+        return is_concurrent or self.origin in [origin for origin, _, _ in change.removes]
+
+    def _undo_repeats(self, arrived: Change) -> None:
+        """If several replicas have run the request of a peer's change, make the earliest run the only one."""
+        key = DocumentKey(arrived.collection, arrived.document)
+        seen = self.clock(key.collection).seen
+        runs = [arrived]
+        for run in self.changes_of_request(key, arrived.request):
+            is_applied = run.sequence <= seen.get(run.origin, 0)
+            if is_applied and run.origin != arrived.origin and run.fingerprint == arrived.fingerprint:
+                runs.append(run)
+        first, *later = sorted(runs, key=lambda run: (run.stamp, run.origin))
+        for again in later:
+            self._undo_repeat(key, Repeat(first, again))
+
+    def _undo_repeat(self, key: DocumentKey, repeat: Repeat) -> None:
+        select = "SELECT data FROM $changes WHERE {scope} AND document = ? AND collection = ? ORDER BY revision DESC LIMIT ?"
+        changes = [decode_change(data) for (data,) in self.query(select, key.id, key.collection, REPEAT_CHANGES_MAX)]
+        overwritten = list(repeat.overwritten(self.document(key), self.origin, changes))
+        again = repeat.again
+        is_own = again.origin == self.origin
+
+        def undo(editor: Editor) -> None:
+            if is_own:
+                repeat.take_back(editor)
+            for entry in overwritten:
+                editor.copy(entry)
+
+        if is_own or overwritten:
+            subject = max([effect.subject for effect in again.effects], default="")
+            request = RequestPrefix.UNDO + again.request + ("" if is_own else again.origin)
+            self.write(key, Write(undo, subject, request, again.fingerprint, unlimited=True))
 
     def join(self, collection: str, theirs: CausalClock, states: Iterable[DocumentState]) -> None:
         """Merge a snapshot of one collection into the current batch."""

@@ -251,6 +251,39 @@ def test_request_retried_in_other_regions_has_one_effect(tmp_path, regions):
         assert [node.read(LEDGER) for node in nodes] == [expected] * len(nodes)
 
 
+RETRIED = {"set": Update().set("motto", "old"), "remove": Update().remove("motto"), "delete": Editor.delete}
+
+
+@pytest.mark.parametrize("retried", RETRIED)
+@pytest.mark.parametrize("writer", ["eu/1", "us/1"])
+@pytest.mark.parametrize("later", [Update().set("motto", "new").increment("likes"), Editor.delete], ids=["write", "deletion"])
+def test_a_retry_at_another_replica_undoes_no_later_write(world, retried, writer, later):
+    eu, us = world.nodes.values()
+    eu.write(LEDGER, Update().set("motto", "first"))
+    world.run(1)
+    world.isolate("us/1")
+    for node, edit, request in ((eu, RETRIED[retried], "key"), (world.nodes[writer], later, "other"), (us, RETRIED[retried], "key")):
+        assert node.write(LEDGER, edit, request=request)
+        world.run(0.1)
+    world.heal()
+    assert eu.read(LEDGER) == us.read(LEDGER) == ({} if later is Editor.delete else {"motto": "new", "likes": 1})
+    assert eu.rows() == us.rows()
+
+
+@pytest.mark.parametrize("retried", RETRIED)
+@pytest.mark.parametrize("last", [Update().set("motto", "last"), Editor.delete], ids=["write", "deletion"])
+def test_reversing_a_retry_spares_what_was_written_after_it(world, retried, last):
+    eu, us = world.nodes.values()
+    world.run(1)
+    world.isolate("us/1")
+    for node, edit, request in ((eu, RETRIED[retried], "key"), (us, Update().set("motto", "new"), ""), (us, RETRIED[retried], "key")):
+        assert node.write(LEDGER, edit, request=request)
+        world.run(0.1)
+    assert us.write(LEDGER, last)
+    world.heal()
+    assert eu.read(LEDGER) == us.read(LEDGER) == ({} if last is Editor.delete else {"motto": "last"})
+
+
 def test_late_expiry_spares_what_was_written_after_it(world):
     eu, us = world.nodes.values()
     eu.write(LEDGER, lambda editor: (editor.set(("old",), 1), editor.expire_at(world.now + 2)))

@@ -88,6 +88,28 @@ def test_retried_memory_does_not_replace_its_correction(region):
     assert region.client("eu-2").persona("mira").recall(user="ann") == []
 
 
+def test_unmarked_retries_undo_no_correction_and_no_deletion(region):
+    def send(name):
+        for method, path, body in requests:
+            url = f"http://{region.api(name)}/v1/{path}"
+            httpx.request(method, url, json=body, headers={"Idempotency-Key": path}, timeout=60, trust_env=False).raise_for_status()
+
+    requests = [
+        ("PUT", "documents/mottos/cy", {"text": "old"}),
+        ("POST", "personas/mira/messages", {"conversation": "cy/1", "author": "cy", "id": "m", "content": "Secret"}),
+    ]
+    region.cut()
+    send("eu")
+    region.client("eu").documents.document("mottos", "cy").put({"text": "new"})
+    region.client("eu").persona("mira").delete_message("cy/1", "m")
+    send("eu-2")
+    region.heal()
+    for name in ("eu", "eu-2"):
+        client = region.client(name)
+        wait_until(lambda client=client: client.documents.document("mottos", "cy").get().value == {"text": "new"}, "the correction")
+        wait_until(lambda client=client: not client.persona("mira").history("cy/1"), "the deletion")
+
+
 def test_retry_at_the_same_replica_needs_no_other(region):
     region.cut()
     with balancer(region.api("eu"), region.api("eu")) as address, Sidecar(address, timeout_s=30) as sidecar:
