@@ -27,6 +27,9 @@ class DocumentCollection(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The weakest level to fall back to if `consistency` cannot be met in time. Absent: such requests fail."""
     regions: tuple[str, ...] = ()
     """The only regions that may store, serve or relay the collection. Empty: all."""
+    named_for_users: bool | None = None
+    """Whether a user's export and erasure cover the values without a `subject` in the documents `USER` and `USER/…`. Absent: yes, unless
+    the user's ID has only digits. Such values then stay, and the result is not `complete`."""
     resolvers: dict[str, str] = {}
     """Field pattern to the resolver for concurrent register values: `latest`, `min`, `max`, `union`, a `pilotfish.resolvers` entry
     point, or `module:function`."""

@@ -8,7 +8,7 @@ from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry
 from agent.documents.indexes.definitions import CollectionIndex
-from agent.documents.keys import DocumentKey
+from agent.documents.keys import FIRST_PUBLIC, DocumentKey
 
 
 class Share(Enum):
@@ -16,16 +16,22 @@ class Share(Enum):
 
     NOTHING = auto()
     TAGGED = auto()
+    NAMED = auto()
+    """The tagged entries, and those without a subject."""
     WHOLE = auto()
 
     def includes(self, subject: str, tag: str | None) -> bool:
         """Whether an entry that is tagged so belongs to the subject."""
+        if self is Share.NAMED:
+            return not tag or tag == subject or tag < FIRST_PUBLIC  # the others are the store's own tags
         return self is Share.WHOLE or (self is Share.TAGGED and tag == subject)
 
 
 class StorageHooks[ReplicaT]:
     indexes: Mapping[str, type[CollectionIndex[ReplicaT]]] = MappingProxyType({})
     """By collection, an index that exists without being configured."""
+    collections: frozenset[str] = frozenset()
+    """Those in which an entry's subject is only its author, so that a document's owner owns all of it."""
 
     # -- change streams
 
@@ -42,11 +48,11 @@ class StorageHooks[ReplicaT]:
     # -- export and erasure
 
     def owns(self, subject: str, key: DocumentKey) -> bool:
-        """Whether the subject owns the whole document, although the stored ID does not start with its name."""
+        """Whether the document is known to be the subject's own, whatever its stored ID and its collection's policy."""
         return False
 
     def documents_of(self, replica: ReplicaT, subject: str) -> list[DocumentKey]:
-        """The documents for which `owns` holds."""
+        """The documents for which `owns` holds, and whose stored IDs do not start with the subject's name."""
         return []
 
     def share_of_namesake(self, user: str, key: DocumentKey) -> Share | None:

@@ -31,7 +31,7 @@ class DocumentKey(NamedTuple):
         return f"{self.collection}/{public(self.id)}"
 
     def is_named_for(self, subject: str) -> bool:
-        """Whether the ID is the subject's name or lies below it, so that the subject owns the whole document."""
+        """Whether the ID is the subject's name or lies below it."""
         return self.id == subject or self.id.startswith(f"{subject}/")
 
 

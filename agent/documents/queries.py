@@ -72,3 +72,5 @@ class ExportPart(Struct, frozen=True, array_like=True):
     more: bool
     rooms: dict[int, list[bytes]] = {}
     """Always empty. It is part of the wire format."""
+    undecided: list[str] = []
+    """The collections with documents that may be the subject's."""

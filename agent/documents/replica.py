@@ -344,7 +344,8 @@ class Replica(ABC):
             was_being_deleted = document.is_being_deleted
             # Stamps order the writes of one document. A fast clock therefore cannot affect any other.
             stamp = max(document.stamp + 1, write.stamp or store.stamp_now())
-            with Editor(document, origin, sequence, stamp, write.subject, owns_document=key.is_named_for(write.subject)) as editor:
+            owns_document = key.is_named_for(write.subject) and self.config.policy(collection).named_for_users is not False
+            with Editor(document, origin, sequence, stamp, write.subject, owns_document=owns_document) as editor:
                 editor.gone_by = self._gone_by(key, document)
                 if self.erasing:
                     for due in self.due_for_erasure(key, document):

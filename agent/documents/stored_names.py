@@ -17,6 +17,7 @@ class SubjectPrefix:
     DELETING: Final = "\x05"
     MOVING: Final = "\x06"
     UNSENT_NOTE: Final = "\x07"
+    CLAIM: Final = "\x0b"
     PERSONA: Final = "\x08"
     """Only in exports and erasures, where it keeps a persona apart from a user with the same name."""
 
@@ -43,6 +44,10 @@ class RequestPrefix:
     USER_ONLY: Final = "\x03"
 
 
+REVOKED_API_KEYS: Final = "revoked-api-keys"
+"""The agent's own collection. It takes the revocations of erased users too."""
+
+
 class InternalCollection:
     CELLS: Final = "_cells"
     ERASURES: Final = "_erasures"
@@ -56,6 +61,7 @@ class MarkerPath:
 
     CHAT_OWNER: Final = ("", "user")
     CHAT_BRANCH: Final = ("", "branch")
+    CLAIM: Final = ("", "claim")
     DELETING: Final = ("", "deleting")
     CHAT_DELETED_BRANCHES: Final = ("", "deleted branches")
     CHAT_DELETED_MESSAGES: Final = ("", "deleted messages")

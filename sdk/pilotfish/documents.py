@@ -69,6 +69,8 @@ class Erasure:
     """Destinations that may keep data which a restore has undone. Waiting does not help: an operator must empty and refill them."""
     replaced_stores: list[str] = field(default_factory=list)
     """The directories in which a restore has kept a former store. Erasures do not reach them: an operator must delete them."""
+    undecided: list[str] = field(default_factory=list)
+    """For each collection whose documents have the user's numeric ID but no owner, the setting that says whose they are."""
 
 
 def _erasure_of(result: dict[str, Any]) -> Erasure:
@@ -80,6 +82,7 @@ def _erasure_of(result: dict[str, Any]) -> Erasure:
         result.get("not_covered", []),
         result.get("stale_destinations", []),
         result.get("replaced_stores", []),
+        result.get("undecided", []),
     )
 
 
@@ -91,6 +94,8 @@ class Export:
     """Replicas whose latest writes may be missing."""
     restricted: dict[str, list[str]]
     """Collections that must be exported in one of their own regions."""
+    undecided: list[str] = field(default_factory=list)
+    """For each collection whose documents have the user's numeric ID but no owner, the setting that says whose they are."""
 
 
 def level_options(consistency: Level | None, max_staleness_s: float | None = None, fallback: Level | None = None) -> dict[str, str]:
@@ -288,7 +293,7 @@ class Documents:
     async def _export(self, subject: str, query: dict[str, str], wait_s: float) -> Export:
         path = f"/v1/subjects/{segment(subject)}"
         page = await self.request("GET", path, query, wait_s=wait_s)
-        export = Export(page["documents"], page["complete"], page["pending"], page["restricted"])
+        export = Export(page["documents"], page["complete"], page["pending"], page["restricted"], page.get("undecided", []))
         while page["more"]:
             page = await self.request("GET", path, {**query, "after": page["cursor"]}, wait_s=0)
             export.documents.extend(page["documents"])

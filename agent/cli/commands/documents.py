@@ -200,6 +200,8 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
         warn(f"documents {args.command}", f"a restore may have left data in {', '.join(result.stale_destinations)}; {remedy}")
     if args.command != "export" and result.replaced_stores:
         warn(f"documents {args.command}", f"a restore has kept the former data; delete {', '.join(result.replaced_stores)}")
+    for remedy in result.undecided:
+        warn(f"documents {args.command}", f"values without a subject were left out; {remedy}")
     return int(not result.complete)
 
 

@@ -68,6 +68,7 @@ class SubjectExport(Page):
     complete: bool
     pending: list[str]
     restricted: dict[str, list[str]]
+    undecided: NotRequired[list[str]]
 
 
 class SubjectErasure(TypedDict):
@@ -78,6 +79,7 @@ class SubjectErasure(TypedDict):
     not_covered: NotRequired[list[str]]
     stale_destinations: NotRequired[list[str]]
     replaced_stores: NotRequired[list[str]]
+    undecided: NotRequired[list[str]]
 
 
 class ReplicaStarted(TypedDict):

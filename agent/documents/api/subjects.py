@@ -21,10 +21,12 @@ from agent.documents.engine.jobs import Phase
 from agent.documents.erasure import intents
 from agent.documents.erasure import records as erasure
 from agent.documents.erasure.intents import Intent
+from agent.documents.erasure.ownership import undecided_collections
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.hooks import Share
 from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.documents.replica import ERASURES, Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
@@ -90,6 +92,8 @@ class ErasurePart(Struct, frozen=True, array_like=True):
     """Those that keep the erasure from being complete."""
     replaced_stores: list[str] = []
     """These do so too."""
+    undecided: list[str] = []
+    """And so do these collections. See `undecided_collections`."""
 
 
 _EXPORT: Final = Operation("export", SubjectQuery, queries.ExportPart)
@@ -129,6 +133,15 @@ def _subject_of(call: Call) -> str:
 def _is_user_only(call: Call) -> bool:
     """A user may have a persona's name, so only a request that says so covers the persona."""
     return not call.plan.flag("persona") and call.plan.flag("user_only", default=True)
+
+
+def _undecided(subject: str, parts: Sequence[ErasurePart | queries.ExportPart]) -> Response:
+    """The part of a report that names the collections in which the agent would have had to guess, each with the remedy."""
+    remedies = [
+        f"set documents.collections.{collection}.named_for_users to true if {collection}/{subject} is this user's, or else to false"
+        for collection in sorted({collection for part in parts for collection in part.undecided})
+    ]
+    return {"complete": False, "undecided": remedies} if remedies else {}
 
 
 async def _knows_personas(query: SubjectQuery, peer: str) -> bool:
@@ -193,6 +206,7 @@ class SubjectApi:
             "complete": not pending and not restricted,
             "pending": pending,
             "restricted": restricted,
+            **_undecided(subject, parts),
         }
 
     async def _scatter[T](
@@ -213,7 +227,13 @@ class SubjectApi:
                 size += document.size()
                 if size > queries.PAGE_BYTES:
                     break
-        return queries.ExportPart(documents, more=size > queries.PAGE_BYTES)
+        return queries.ExportPart(documents, more=size > queries.PAGE_BYTES, undecided=await self._undecided_in(query))
+
+    async def _undecided_in(self, query: SubjectQuery) -> list[str]:
+        home = partition_of(query.subject)
+        if home not in query.partitions or not query.subject.isdecimal():
+            return []
+        return await self._service.on_replica(home, partial(undecided_collections, subject=query.subject), fresh=True)
 
     async def _has_data_part(self, query: SubjectQuery, peer: str) -> bool:
         async with aclosing(self._exporter.documents(query.partitions, query.subject, user_only=query.user_only)) as found:
@@ -323,6 +343,7 @@ class SubjectApi:
             response |= {"complete": False, "stale_destinations": destinations}  # not pending, because waiting would not help
         if stores := sorted({name for part in parts for name in part.replaced_stores}):
             response |= {"complete": False, "replaced_stores": stores}
+        response |= _undecided(subject, parts)
         has_data = [] if pending else await self._scatter(call, _HAS_DATA, subject, user_only=user_only)
         if any(has_data):
             response |= {"complete": False, "written_again": True}
@@ -363,6 +384,7 @@ class SubjectApi:
         part = ErasurePart(
             is_known, is_done, sorted(pending), is_removing, user_only, not_covered, self._stale_destinations(RESTORE), stores
         )
+        part = replace(part, undecided=await self._undecided_in(query))
         if part.is_done and self._service.copies_are_current and not await self._service.copies_are_current(query.partitions):
             return replace(part, is_done=False)
         return part

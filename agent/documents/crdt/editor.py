@@ -12,6 +12,7 @@ from agent.documents.crdt.counters import Amount
 from agent.documents.crdt.document import EMPTY_MARKER, Document, Field
 from agent.documents.crdt.entries import CUMULATIVE, FOREVER, Effect, Entry, EntryId, FieldPath, Kind
 from agent.documents.crdt.owners import Element, Former
+from agent.documents.stored_names import MarkerPath, SubjectPrefix
 
 VALUE_DEPTH_MAX: Final = 64
 PLAIN: Final = "json"
@@ -48,7 +49,7 @@ def check_depth(value: object, depth: int = 0) -> None:
 class Editor:
     """Builds one change. Each edit sees the earlier ones; leaving the `with` block restores the document, unless it is kept.
 
-    `subject` owns the new values. `owns_document` tells that erasing it removes the whole document anyway.
+    `subject` owns the new values. `owns_document` tells that erasing it removes the values without a subject too.
     """
 
     def __init__(
@@ -232,6 +233,8 @@ class Editor:
         if self._subject and not self._owns_document:
             reason = "later edits build on them, so they can be erased only with their document"
             raise EditError("bad_request", f"text and list edits can have a subject only in that subject's own documents: {reason}")
+        if self._subject.isdecimal() and not self.document.markers(MarkerPath.CLAIM):
+            self.mark(MarkerPath.CLAIM, b"", SubjectPrefix.CLAIM + self._subject)  # see `erasure.ownership`
         updates = self._field(path, kind).entries(kind)
         replaced, merged = sequences.compact(updates)
         if replaced:

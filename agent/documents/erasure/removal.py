@@ -22,7 +22,7 @@ from agent.documents.crdt.editor import PLAIN, Editor, encode_value
 from agent.documents.crdt.entries import Entry, EntryId, Kind, is_covered
 from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.deletion import STEP_EVENTS, drop_derived, events_per_step, needs_steps
-from agent.documents.erasure.ownership import is_content, owned_documents, share_of
+from agent.documents.erasure.ownership import is_content, owned_documents, owns, share_of
 from agent.documents.erasure.records import Extent, is_replay, requests_of
 from agent.documents.erasure.scrubbing import scrub_subject
 from agent.documents.keys import DocumentKey
@@ -320,7 +320,7 @@ class Eraser:
 
     def _edit(self, key: DocumentKey, entries: list[Entry], editor: Editor) -> None:
         editor.erase(entries)
-        if not key.is_named_for(self._subject):
+        if not owns(self._replica, self._subject, key):
             store = self._replica.store
             store.erased_fields.record(key, [entry.path for entry in entries], store.environment.wall_time())
         for extension in self._replica.store.extensions:

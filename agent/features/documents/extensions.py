@@ -5,5 +5,6 @@ from typing import Final
 from agent.roleplay.chat.graph_items import GraphItemExtension
 from agent.roleplay.chat.migrations.extension import MigratingExtension
 from agent.roleplay.rooms.storage.extension import RoomExtension
+from agent.roleplay.scenes.extension import SceneExtension
 
-EXTENSIONS: Final = (MigratingExtension(), RoomExtension(), GraphItemExtension())
+EXTENSIONS: Final = (MigratingExtension(), RoomExtension(), SceneExtension(), GraphItemExtension())

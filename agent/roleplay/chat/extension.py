@@ -59,6 +59,7 @@ class ChatExtension(Extension):
     watchers = MappingProxyType({"documents.get": PersonaWatcher, "conversations.changes": ConversationWatcher})
     indexes = MappingProxyType({COLLECTION: PersonaIndex})
     layouts = LAYOUTS
+    collections = ownership.COLLECTIONS
 
     owns = staticmethod(ownership.owns)
     share_of_namesake = staticmethod(ownership.share_of_namesake)

@@ -24,11 +24,11 @@ from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.subjects import USER_ERASED, erased_owners
 from agent.documents.keys import DocumentKey, check_name
+from agent.roleplay.scenes.extension import COLLECTION as COLLECTION
 from agent.roleplay.scenes.model import EMPTY, NULL, Change, SceneEvent, SceneState, erased_event
 from agent.roleplay.scenes.ordering import Pointer
 from agent.runtime.api.errors import ApiError
 
-COLLECTION: Final = "scene-events"
 PAGE_BYTES: Final = 4 * 1024 * 1024
 PREFETCH_EVENTS: Final = 32
 PURGE_EVENTS: Final = 200

@@ -218,4 +218,4 @@ def _unchanged(item: Item) -> tuple[c.Check]:
 
 
 def _owns(subject: str, scene: str) -> bool:
-    return scene == subject or scene.startswith(f"{subject}/")
+    return scene.startswith(f"{subject}/") or (scene == subject and not subject.isdecimal())

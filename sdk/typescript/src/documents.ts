@@ -27,6 +27,7 @@ export type Export = Omit<Result<"/v1/subjects/{name}", "get">, "cursor" | "more
  * `pending` lists the replicas that have not confirmed yet. They erase the data as soon as they reconnect.
  * `stale_destinations` may keep data that a restore has undone. Waiting does not help: an operator must empty and refill them.
  * `replaced_stores` are the directories in which a restore has kept a former store. An operator must delete them.
+ * `undecided` names the setting for each collection whose documents have the user's numeric ID but no owner.
  */
 export type Erasure = Result<"/v1/subjects/{name}", "delete">;
 /** Objects merge, null removes a field, and other values replace it. */
@@ -229,12 +230,12 @@ export class Documents {
   async #export(subject: string, extent: Extent, { wait_s = 10, ...options }: CallOptions & { wait_s?: number }): Promise<Export> {
     const call = { ...options, method: "GET" as const, path: `/v1/subjects/${segment(subject)}` };
     let page = await this.causal.send<Result<"/v1/subjects/{name}", "get">>("", { ...call, query: extent, wait_s });
-    const { documents, complete, pending, restricted } = page;
+    const { documents, complete, pending, restricted, undecided } = page;
     while (page.more) {
       page = await this.causal.send("", { ...call, query: { after: page.cursor, ...extent }, wait_s: 0 });
       documents.push(...page.documents);
     }
-    return { documents, complete, pending, restricted };
+    return { documents, complete, pending, restricted, ...(undecided && { undecided }) };
   }
 
   /** Erase a user's data everywhere, and wait up to `wait_s` for confirmation. */

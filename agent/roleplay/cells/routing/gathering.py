@@ -354,6 +354,5 @@ def _remnants_in(label: str, parts: list[ErasurePart]) -> ErasurePart:
     copies = [f"{text} in {label}" for part in parts for text in part.safety_copies]
     destinations = [f"{name} in {label}" for part in parts for name in part.stale_destinations]
     stores = [f"{name} in {label}" for part in parts for name in part.replaced_stores]
-    return ErasurePart(
-        is_known=False, is_done=True, pending=[], safety_copies=copies, stale_destinations=destinations, replaced_stores=stores
-    )
+    remnants = ErasurePart(is_known=False, is_done=True, pending=[], undecided=[name for part in parts for name in part.undecided])
+    return replace(remnants, safety_copies=copies, stale_destinations=destinations, replaced_stores=stores)

@@ -6,14 +6,14 @@ from typing import Annotated, Any, Final
 from msgspec import Meta, Struct
 
 from agent.documents.keys import check_name
-from agent.roleplay.chat.personas.model import SHARED_CHARACTERS
+from agent.roleplay.chat.personas.model import PRIVATE_CHARACTERS, SHARED_CHARACTERS
 from agent.roleplay.chat.personas.stories import Reach
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.runtime.api.errors import ApiError, bad
 
 SHARED: Final = SHARED_CHARACTERS
 """The collection of the characters that any user may have. A document's ID is the persona's name."""
-PRIVATE: Final = "user-characters"
+PRIVATE: Final = PRIVATE_CHARACTERS
 """The collection of users' own characters, with the IDs `USER/NAME`."""
 NAME_LENGTH_MAX: Final = 200
 PROMPT_LENGTH_MAX: Final = 256 * 1024

@@ -1,7 +1,7 @@
 """The index terms of the collection `personas`: those of memories, and the upkeep of the conversations' search index."""
 
 from collections import deque
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
@@ -9,11 +9,17 @@ from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey
 from agent.roleplay.chat import words
-from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, recency
+from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, forgetting, recency
 from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
 from agent.roleplay.chat.indexes import memory_model, message_index, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
 from agent.roleplay.chat.personas import ids
+
+_FORGOTTEN_FIELD: Final = f'"{forgetting.FORGOTTEN}":'.encode()
+
+
+def _removes_text(added: Entry) -> bool:
+    return added.path == deleted_messages.MARKER or _FORGOTTEN_FIELD in added.value
 
 
 class Removal(NamedTuple):
@@ -25,14 +31,13 @@ class Removal(NamedTuple):
 
     @classmethod
     def of(cls, document: Document, change: Change | None) -> Removal | None:
-        """The messages that a change has removed. None for an edit, after which no message or alternative is gone."""
+        """The messages that a change has removed. None for an edit, unless it deletes or forgets a version."""
         if change is None or change.removed_events is None or not document.exists:
             return cls(None, is_retention=False)
         written = {entry.key for entry in change.adds if entry.kind == Kind.LOG}
         gone = [message_id for message_id in change.removed_events if message_id not in written]
         has_new_message = not written.issubset(change.removed_events)
-        is_deletion = any(entry.path == deleted_messages.MARKER for entry in change.adds)  # perhaps of only one alternative
-        return cls(gone, is_retention=has_new_message) if gone or is_deletion else None
+        return cls(gone, is_retention=has_new_message) if gone or any(map(_removes_text, change.adds)) else None
 
 
 class PersonaIndex(CollectionIndex[Replica]):

@@ -7,6 +7,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from agent.core.schema import ForBrowsers
 
 SHARED_CHARACTERS: Final = "persona-characters"
+PRIVATE_CHARACTERS: Final = "user-characters"
 COLLECTION: Final = "personas"
 CONTENT_LENGTH_MAX: Final = 65_536
 """Of a memory, a query, or the tokens in one request."""

@@ -13,11 +13,14 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.subjects import Share
 from agent.documents.keys import DocumentKey, persona_in
-from agent.documents.stored_names import InternalCollection, MarkerPath, SubjectPrefix
+from agent.documents.stored_names import REVOKED_API_KEYS, MarkerPath, SubjectPrefix
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.personas.model import COLLECTION, SHARED_CHARACTERS
+from agent.roleplay.chat.personas.model import COLLECTION, PRIVATE_CHARACTERS, SHARED_CHARACTERS
 from agent.roleplay.chat.personas.stories import story_of
 
+_OF_PERSONAS: Final = frozenset({COLLECTION, SHARED_CHARACTERS})
+COLLECTIONS: Final = _OF_PERSONAS | {PRIVATE_CHARACTERS, REVOKED_API_KEYS}
+"""Chat names their documents itself, so even a number in an ID is a user's or a persona's."""
 STORY_MARK: Final = b"story"
 """The marker's value in a story's chat."""
 
@@ -56,8 +59,8 @@ def has_story_mark(replica: Replica, key: DocumentKey) -> bool:
 
 def owns(subject: str, key: DocumentKey) -> bool:
     """Whether the subject owns the whole document."""
-    if key.collection == InternalCollection.CELLS:
-        return False  # a name keeps its home
+    if key.collection not in COLLECTIONS:
+        return False
     if persona := persona_in(subject):
         return _is_personas(persona, key)
     public_key = DocumentKey(key.collection, ids.public(key.id))
@@ -65,13 +68,13 @@ def owns(subject: str, key: DocumentKey) -> bool:
 
 
 def _is_personas(persona: str, key: DocumentKey) -> bool:
-    return key.collection in (COLLECTION, SHARED_CHARACTERS) and ids.parse(key.id).persona == persona
+    return key.collection in _OF_PERSONAS and ids.parse(key.id).persona == persona
 
 
 def documents_of_persona(replica: Replica, persona: str) -> list[DocumentKey]:
     """All of a persona's documents in this partition, including its chats with every user."""
     keys = []
-    for collection in replica.clocks.keys() & {COLLECTION, SHARED_CHARACTERS}:
+    for collection in replica.clocks.keys() & _OF_PERSONAS:
         for name in (persona, ids.PREFIXES[replica.partition] + persona):
             keys += [DocumentKey(collection, one) for one in id_scans.between(replica, collection, *ids.range_below(name))]
             if id_scans.has_stored(replica, collection, name):

@@ -5,10 +5,11 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from agent.documents.stored_names import REVOKED_API_KEYS
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.runtime.api.errors import NO, ApiError
 
-COLLECTION: Final = "revoked-api-keys"
+COLLECTION: Final = REVOKED_API_KEYS
 """A document's ID is its user, so an erasure removes it. The erasure then revokes the same keys."""
 
 

@@ -15,6 +15,13 @@ from agent.roleplay.rooms.storage.versions import documents_of_versions
 
 
 class RoomExtension(Extension):
+    collections = frozenset({COLLECTION})
+
+    def owns(self, subject: str, key: DocumentKey) -> bool:
+        """A room `USER/…` is that user's. One with just a number for a name may be anybody's."""
+        name, _, _ = key.id.partition(VERSIONS_SUFFIX)
+        return key.collection == COLLECTION and name.startswith(f"{subject}/")
+
     def dependents(self, replica: Replica, key: DocumentKey) -> list[DocumentKey]:
         is_room = key.collection == COLLECTION and VERSIONS_SUFFIX not in key.id
         return documents_of_versions(replica, key) if is_room else []

@@ -260,6 +260,29 @@ def test_a_long_index_loses_the_former_text_of_a_deleted_message(tmp_path, monke
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("removal", ["message", "alternative", "forgotten"])
+def test_removing_one_text_takes_its_words_and_keeps_the_rest_of_the_index(tmp_path, monkeypatch, indexed, removal):
+    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
+
+    async def scenario():
+        async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
+            await chats.import_texts("ann/1", "ann", ["dusk"] * 50)
+            await chats.add("ann/1", "ann", "amber", id="version", alternative_to="i20")
+            await chats.add("ann/1", "mira", "Noted", metadata={"generated_by": "mira"})  # it gets a deletion's traces
+            assert await chats.search("ann", "amber") and await chats.stores("amber")
+            indexed.clear()
+            target = {"conversation": "ann/1", "id": "i20"} | ({"alternative": "version"} if removal == "alternative" else {})
+            if removal == "forgotten":
+                await chats.api.edit_message(with_query(call("mira", content="", metadata={"forgotten": [[1]]}), **target))
+            else:
+                await chats.api.delete_message(with_query(call("mira"), **target))
+            assert not await chats.stores("amber")
+            assert not await chats.search("ann", "amber") and await chats.search("ann", "dusk")
+            assert len(indexed) <= 15
+
+    asyncio.run(scenario())
+
+
 def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
     monkeypatch.setattr(memory_cache, "ROWS_MIN", 3)
     monkeypatch.setattr(memory_cache, "CHANGES_MAX", 7)
