@@ -166,7 +166,13 @@ class Document:
         return self._portal.run(self.asynchronous.get())
 
     def update(
-        self, update: Update, *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None, if_absent: bool = False
+        self,
+        update: Update,
+        *,
+        subject: str = "",
+        ttl_s: float | None = None,
+        if_match: str | EllipsisType | None = ...,
+        if_absent: bool = False,
     ) -> Receipt:
         """Apply the update once, durably. `subject` marks the new values as one user's, for export and erasure.
 
@@ -182,17 +188,19 @@ class Document:
         *,
         subject: str = "",
         ttl_s: float | None = None,
-        if_match: str | None = None,
+        if_match: str | EllipsisType | None = ...,
         if_absent: bool = False,
     ) -> Receipt:
         """Replace the document with a JSON object. The options are those of `update`."""
         return self._portal.run(self.asynchronous.put(value, subject=subject, ttl_s=ttl_s, if_match=if_match, if_absent=if_absent))
 
-    def patch(self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | None = None) -> Receipt:
+    def patch(
+        self, changes: Mapping[str, Any], *, subject: str = "", ttl_s: float | None = None, if_match: str | EllipsisType | None = ...
+    ) -> Receipt:
         """Apply a JSON merge patch: objects merge, None removes a field, and other values replace it."""
         return self._portal.run(self.asynchronous.patch(changes, subject=subject, ttl_s=ttl_s, if_match=if_match))
 
-    def delete(self, *, if_match: str | None = None) -> Receipt:
+    def delete(self, *, if_match: str | EllipsisType | None = ...) -> Receipt:
         return self._portal.run(self.asynchronous.delete(if_match=if_match))
 
     def watch(self, *, after: str = "") -> Iterator[Snapshot]:

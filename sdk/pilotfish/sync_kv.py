@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import EllipsisType
 from typing import Any, Self
 
 from pilotfish import kv as async_kv
@@ -40,8 +41,8 @@ class Kv:
         *,
         ttl_s: float | None = None,
         lease: int | None = None,
-        if_revision: int | None = None,
-        if_version: int | None = None,
+        if_revision: int | EllipsisType | None = ...,
+        if_version: int | EllipsisType | None = ...,
         if_absent: bool = False,
         fast: bool = False,
         timeout_s: float | None = None,
@@ -80,7 +81,14 @@ class Kv:
         """Set the key if its value equals `expect` (None: if absent), else return None. To compare revisions, use `put`."""
         return self._portal.run_inline(self.asynchronous.cas(key, value, expect=expect, ttl_s=ttl_s, lease=lease, timeout_s=timeout_s))
 
-    def delete(self, key: Octets, *, if_revision: int | None = None, if_version: int | None = None, timeout_s: float | None = None) -> bool:
+    def delete(
+        self,
+        key: Octets,
+        *,
+        if_revision: int | EllipsisType | None = ...,
+        if_version: int | EllipsisType | None = ...,
+        timeout_s: float | None = None,
+    ) -> bool:
         """Delete a key and return whether it existed."""
         return self._portal.run_inline(self.asynchronous.delete(key, if_revision=if_revision, if_version=if_version, timeout_s=timeout_s))
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from types import EllipsisType
 from typing import Any, overload
 
 from pilotfish import objects as async_objects
@@ -62,7 +63,7 @@ class Namespace[T](NamespaceBase[T]):
         tags: Iterable[str] = (),
         data_type: DataType | None = None,
         affinity: str | None = None,
-        if_version: str = "",
+        if_version: str | EllipsisType | None = ...,
         if_absent: bool = False,
         timeout_s: float | None = None,
     ) -> Put:

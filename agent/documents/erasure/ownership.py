@@ -1,7 +1,7 @@
 """What a subject owns: the entries tagged with it, and those without a subject in the documents that are named for it.
 
-A document is named for a subject if its ID is the subject's name or lies below `name/`, or if an extension says so. An ID of digits could be
-an order's as well as a user's, so it counts only where the collection's policy, an extension or a text edit by that subject says so.
+A document is named for a subject if its ID is the subject's name or lies below `name/`, or if an extension says so. An ID of digits could
+be an order's as well as a user's, so it counts only where the collection's policy, an extension or a text edit by that subject says so.
 """
 
 from typing import Final

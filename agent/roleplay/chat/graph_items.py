@@ -1,4 +1,4 @@
-"""Makes export and erasure cover the LangGraph items of users whose IDs are numbers, or are escaped by the adapter, such as `VXNlcjo0Mg==`."""
+"""Makes export and erasure cover the LangGraph items of users whose IDs are numbers, or get escaped like `VXNlcjo0Mg==`."""
 
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension

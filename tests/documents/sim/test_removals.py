@@ -59,7 +59,7 @@ def secrets_in(node, table):
 @pytest.mark.parametrize("remove", [lambda node: delete(node, OWN), erase], ids=["deletion", "erasure"])
 def test_no_step_loads_much_of_a_long_log(world, remove):
     eu = world.nodes["eu/1"]
-    fill(eu, OWN, "mira")
+    fill(eu, OWN, "")
     totals = [eu.database.entries_read]
     remove(eu)
     while eu.store.has_removals:
@@ -71,7 +71,7 @@ def test_no_step_loads_much_of_a_long_log(world, remove):
 
 def test_deletion_shows_at_once_and_ends_without_its_origin(world):
     eu, us = world.nodes.values()
-    fill(eu, OWN, "mira")
+    fill(eu, OWN, "")
     eu.write(OWN, Update().set("title", "secret"))
     world.run(1)
     delete(eu, OWN)
@@ -121,7 +121,7 @@ def test_recent_erasures_are_found_beyond_those_in_memory(world, monkeypatch):
 
 def test_erasure_continues_through_crashes_and_spares_later_writes(world):
     eu, us = world.nodes.values()
-    fill(eu, OWN, "mira")
+    fill(eu, OWN, "")
     fill(eu, SHARED, "ann")
     eu.write(SHARED, Update().append("messages", "from bob"), subject="bob")
     world.run(1)

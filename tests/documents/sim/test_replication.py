@@ -264,7 +264,7 @@ def test_a_retry_at_another_replica_undoes_no_later_write(world, retried, writer
     world.isolate("us/1")
     for node, edit, request in ((eu, RETRIED[retried], "key"), (world.nodes[writer], later, "other"), (us, RETRIED[retried], "key")):
         assert node.write(LEDGER, edit, request=request)
-        world.run(0.1)
+        world.now += 0.05
     world.heal()
     assert eu.read(LEDGER) == us.read(LEDGER) == ({} if later is Editor.delete else {"motto": "new", "likes": 1})
     assert eu.rows() == us.rows()
@@ -278,7 +278,7 @@ def test_reversing_a_retry_spares_what_was_written_after_it(world, retried, last
     world.isolate("us/1")
     for node, edit, request in ((eu, RETRIED[retried], "key"), (us, Update().set("motto", "new"), ""), (us, RETRIED[retried], "key")):
         assert node.write(LEDGER, edit, request=request)
-        world.run(0.1)
+        world.now += 0.05
     assert us.write(LEDGER, last)
     world.heal()
     assert eu.read(LEDGER) == us.read(LEDGER) == ({} if last is Editor.delete else {"motto": "last"})

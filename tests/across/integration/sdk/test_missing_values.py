@@ -31,6 +31,8 @@ def test_a_condition_without_a_value_is_refused(api):
         assert wallet.get().value == {"gold": 1}
 
 
-@pytest.mark.parametrize(("query", "status"), [("user=&prefix=chats/", 400), ("prefix=chats/", 200), ("user=&all_users=false&prefix=chats/", 200)])
+@pytest.mark.parametrize(
+    ("query", "status"), [("user=&prefix=chats/", 400), ("prefix=chats/", 200), ("user=&all_users=false&prefix=chats/", 200)]
+)
 def test_a_blank_user_is_refused_except_as_the_previous_sdk_sends_it(api, query, status):
     assert httpx.get(f"http://{api}/v1/personas/mira/conversations?{query}", timeout=30, trust_env=False).status_code == status

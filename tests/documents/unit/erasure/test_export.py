@@ -30,13 +30,12 @@ def exported(agent, subject="ann", cursor=""):
     return [(f"{document.collection}/{document.id}", json.loads(document.value)) for document in documents]
 
 
-def test_an_export_has_whole_own_documents_and_only_own_values_of_shared_ones(serve, node):
+def test_an_export_has_own_values_and_the_unowned_ones_of_own_documents(serve, node):
     for subject in ("", "abe", "ann", "bob"):
         for key in (OWN, TAVERN):
             put(node, key, subject, **{f"by_{subject}": 1})
     put(node, DocumentKey("chats", "ann2"), text="another user's")
-    everything = {"by_": 1, "by_abe": 1, "by_ann": 1, "by_bob": 1}
-    assert exported(serve(node)) == [(OWN.label, everything), (TAVERN.label, {"by_ann": 1})]
+    assert exported(serve(node)) == [(OWN.label, {"by_": 1, "by_ann": 1}), (TAVERN.label, {"by_ann": 1})]
 
 
 def test_a_deleted_document_is_not_exported(agent, node):

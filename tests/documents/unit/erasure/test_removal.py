@@ -61,10 +61,10 @@ def erase_in_steps(node):
 
 def test_a_small_erasure_removes_exactly_the_subjects_data_at_once(node):
     for subject in ("", "abe", "ann", "bob"):
-        put(node, OWN, subject, **{f"by_{subject}": "secret"})
+        put(node, OWN, subject, **{f"by_{subject}": "secret" if subject in ("", "ann") else "kept"})
         put(node, TAVERN, subject, **{f"by_{subject}": "secret" if subject == "ann" else "kept"})
     request_erasure(node)
-    assert node.read(OWN) == {}
+    assert node.read(OWN) == {"by_abe": "kept", "by_bob": "kept"}
     assert node.read(TAVERN) == {"by_": "kept", "by_abe": "kept", "by_bob": "kept"}
     assert is_acknowledged(node)
     finish(node)
