@@ -290,8 +290,6 @@ class ChatWriter:
         """Tell a removed message from one that the user has just typed again."""
         place = self._chat.alignment.place
         if self._removed.traces and self._is_newest(sent):
-            if self._request.store == "always":
-                return False  # the caller asks again
             if not place.history and self._recognition.regenerates_forgotten(sent.traced_text):
                 return True
             is_copy = forgetting.is_copy(sent.traced_text, self._removed.traces, exactly=True)
@@ -305,11 +303,13 @@ class ChatWriter:
             return True
         if place.abandoned and len(sent.text) >= DISTINCTIVE_LETTERS and place.was_deleted(sent):
             return True  # its reply was deleted too
-        if self._recognition.traces_without_message(self._chat.conversation):
-            return True
         follows_deletion = place.last is not None and forgetting.DELETED in place.last.metadata
-        if not place.is_named or (follows_deletion and not place.is_appended):
+        if not place.is_named:
             return follows_deletion
+        is_emptied = bool(self._recognition.traces_without_message(self._chat.conversation))
+        asks_again = self._request.store == "always"
+        if not asks_again and (is_emptied or (follows_deletion and not place.is_appended)):
+            return True
         opening = self._recognition.opening_of(self._chat) if place.starts_again else None
         earlier = place.history
         if opening is not None and self._removed.may_belong_to(opening, sent):

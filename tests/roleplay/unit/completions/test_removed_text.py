@@ -300,11 +300,17 @@ def test_regenerating_a_deleted_last_turn_restores_no_question(chat):
     assert list(filter(None, stored(store)[-1])) == texts(f"{turns(3)} g98 u5 g5")
 
 
-@pytest.mark.parametrize("chat", ["", "day"])
-def test_a_caller_can_delete_the_last_turn_and_ask_again(chat):
-    store = chat_without_turn(4, chat)
-    assert store.complete(payloads(f"{turns(3)} u4"), [sentence("g99")], chat, "always").skipped == 0
-    assert stored(store) == [texts(f"{turns(3)} u4 g99")]
+@pytest.mark.parametrize("length", [1, 4])
+def test_a_named_chat_can_delete_its_last_turn_and_ask_again(length):
+    store = chat_without_turn(length, "day", length)
+    asked = f"{turns(length - 1)} u{length}"
+    assert store.complete(payloads(asked), [sentence("g99")], "day", "always").skipped == 0
+    assert stored(store) == [texts(f"{asked} g99")]
+
+
+def test_asking_again_restores_no_forgotten_question():
+    store = chat_without(MemoryStore.forget, 6)
+    assert store.complete(payloads(f"{turns(3)} u4"), [sentence("g99")], "day", "always").skipped == 1
 
 
 def test_a_question_can_be_edited_into_a_short_line_that_was_deleted():
