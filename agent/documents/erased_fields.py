@@ -25,5 +25,12 @@ class ErasedFields:
         if len(self._times) > DOCUMENTS_MAX:
             self._times.popitem(last=False)
 
-    def since(self, key: DocumentKey, time: float) -> list[FieldPath]:
-        return [path for path, erased_at in self._times.get(key, {}).items() if erased_at >= time]
+    def any_in(self, key: DocumentKey, value: object, since: float) -> bool:
+        """Whether the value has a field that an erasure has changed since that time."""
+        return any(erased_at >= since and _has_field(value, path) for path, erased_at in self._times.get(key, {}).items())
+
+
+def _has_field(value: object, path: FieldPath) -> bool:
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value is not None

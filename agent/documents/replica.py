@@ -446,7 +446,7 @@ class Replica(ABC):
         if (expires_at := document.expires_at) is None or is_catching_up:
             return
         if document.has_expired(self.store.environment.wall_time()):
-            self.write(key, Write(Editor.delete, stamp=make(int(expires_at * 1000))))
+            self.write(key, Write(partial(Editor.delete, cause=expiry.EXPIRED), stamp=make(int(expires_at * 1000))))
         elif len(document.expiries) > 1:
             replaced = sorted(document.expiries.values(), key=Entry.order)[:-1]
             self.write(key, Write(partial(Editor.drop, entries=replaced), stamp=0))

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import math
 import secrets
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -169,8 +168,9 @@ class Documents:
         wait_s: float | None = None,
         headers: Mapping[str, str] | None = None,
         watch: int = 0,
+        started: float | str | None = None,
     ) -> dict[str, Any]:
-        """Send a request within this session. Retries reuse one idempotency key. `watch` identifies the long polls of one watch."""
+        """Send a request within this session. Retries reuse one idempotency key. `watch` and `started` are those of `Call`."""
         sent, query = self._seen.get(collection, {}), dict(query)
         if sent:
             query["session"] = self._token(collection)
@@ -180,8 +180,11 @@ class Documents:
         if method != "GET":
             headers |= {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
         data = None if body is None else await self._transport.pacer.encode(json_body, body)
-        answer = await self._transport.ask(Call(method, path, query, headers, data, frozenset({404}), watch), None, waits_s=wait_s or 0.0)
+        call = Call(method, path, query, headers, data, frozenset({404}), watch, started=started)
+        answer = await self._transport.ask(call, None, waits_s=wait_s or 0.0)
         response: dict[str, Any] = answer.json()
+        if stamp := answer.headers.get("Pilotfish-Started"):
+            response["started"] = stamp
         if answer.status == 404 and response.get("error") != "document_not_found":
             error = error_of(404, response, None)
             if isinstance(error, NotConfigured):
@@ -218,19 +221,10 @@ class Documents:
     ) -> "Document":
         """A handle whose requests use this level instead of the collection's. A level that cannot be met raises Unavailable.
 
-        Its writes raise Conflict if their user was erased after the Unix time `started_at`. By default, that is the last read of the
-        document through this handle, or else through this client.
+        Its writes raise Conflict if the document was deleted, or its user erased, after the Unix time `started_at`. By default, that is
+        when this handle last read the document.
         """
         return Document(self, collection, id, level_options(consistency, max_staleness_s, fallback), started_at)
-
-    async def _read_page(self, method: str, path: str, query: Mapping[str, str], body: Any, collection: str) -> dict[str, Any]:
-        asked_at = time.time()
-        page = await self.request(method, path, query, body, collection=collection)
-        self._note_reads(collection, page["documents"], asked_at)
-        return page
-
-    def _note_reads(self, collection: str, documents: list[dict[str, Any]], read_at: float) -> None:
-        self._transport.document_reads.record([(collection, document["id"]) for document in documents], read_at)
 
     async def scan(
         self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = ""
@@ -240,7 +234,7 @@ class Documents:
         query["limit"] = str(SCAN_PAGE)
         delivered: set[str] = set()
         while True:
-            page = await self._read_page("GET", _collection_path(collection), query, None, collection)
+            page = await self.request("GET", _collection_path(collection), query, collection=collection)
             for document in _undelivered(page, delivered):
                 yield _snapshot(document, page)
             if not page["more"]:
@@ -263,7 +257,7 @@ class Documents:
         delivered: set[str] = set()
         while limit is None or len(delivered) < limit:
             body["limit"] = PAGE if limit is None else min(limit - len(delivered), PAGE)
-            page = await self._read_page("POST", path, level_options(consistency), body, collection)
+            page = await self.request("POST", path, level_options(consistency), body, collection=collection)
             for document in _undelivered(page, delivered):
                 yield _snapshot(document, page)
             if not page["more"]:
@@ -312,6 +306,10 @@ class Documents:
             query["repeat_after"] = duration(repeat_after_s)
         result = await self.request("DELETE", f"/v1/subjects/{segment(subject)}", query, wait_s=wait_s)
         return _erasure_of(result)
+
+    async def readmit(self, user: str) -> None:
+        """Declare that an erased user is back, so that others may write about them again. The user's own message does the same."""
+        await self.request("POST", f"/v1/subjects/{segment(user)}/return", {})
 
     async def export_persona(self, persona: str, *, wait_s: float = 10.0) -> Export:
         """A persona's data, with every user's chats with it."""
@@ -392,7 +390,6 @@ async def _watch(documents: Documents, collection: str, options: Mapping[str, st
             unlisted = delivered.difference(document["id"] for document in changed)
             lost = await _absent(documents, collection, options, unlisted)
             changed = [{"id": name, "value": None, "conflicts": []} for name in sorted(lost)] + changed
-        documents._note_reads(collection, changed, time.time())
         for document in changed:
             if document["value"] is None:
                 delivered.discard(document["id"])
@@ -424,23 +421,22 @@ class Document:
         self.collection = collection
         self.id = id
         self._started_at = started_at
-        self._read_at: float | None = None
-        self._reads = documents._transport.document_reads
+        self._last_read: str | None = None
+        """The agent's time of the last read, if that found the document."""
         self._documents = documents
         self._options = options
         self._path = f"{_collection_path(collection)}/{segment(id)}"
 
     async def _request(self, method: str, body: Any = None, headers: Mapping[str, str] | None = None, **query: str) -> dict[str, Any]:
+        started = None if method == "GET" else self._started_at or self._last_read
         return await self._documents.request(
-            method, self._path, {**self._options, **query}, body, collection=self.collection, headers=headers
+            method, self._path, {**self._options, **query}, body, collection=self.collection, headers=headers, started=started
         )
 
     async def get(self) -> Snapshot | None:
         """None if the document has no fields."""
-        asked_at = time.time()
         response = await self._request("GET")
-        self._read_at = asked_at
-        self._reads.record([(self.collection, self.id)], asked_at)
+        self._last_read = response.get("started")
         return None if "error" in response else _snapshot(response, response)
 
     async def update(
@@ -483,13 +479,12 @@ class Document:
         query = {} if ttl_s is None else {"ttl": "none" if ttl_s == math.inf else duration(ttl_s)}
         if subject:
             query["subject"] = subject
-        if started_at := self._started_at or self._read_at or self._reads.latest((self.collection, self.id)):
-            query["started_ms"] = str(math.ceil(started_at * 1000))
         response = await self._request(method, body, headers, **query)
         return Receipt(response["consistency"], response["degraded"])
 
     async def delete(self, *, if_match: str | EllipsisType | None = ...) -> Receipt:
         response = await self._request("DELETE", None, _conditions(if_match, if_absent=False))
+        self._last_read = None
         return Receipt(response["consistency"], response["degraded"])
 
     def watch(self, *, after: str = "") -> AsyncIterator[Snapshot]:

@@ -1,9 +1,9 @@
 """An AI persona's replicated state: `sidecar.persona(name)`."""
 
 import base64
-import math
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing, suppress
+from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import EllipsisType
@@ -14,6 +14,7 @@ from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Documents, Level, level_options, persist, poll
 from pilotfish.errors import Conflict, InvalidRequest, NotFound
 from pilotfish.parts import length_of
+from pilotfish.portal import current_caller
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
 from pilotfish.turns import Turn
@@ -91,14 +92,23 @@ class Persona:
     It holds no data: each method calls the agent, in the session of the client's documents. The first write creates the persona.
     """
 
-    def __init__(self, documents: Documents, name: str, consistency: Level | None = None) -> None:
+    def __init__(self, documents: Documents, name: str, consistency: Level | None = None, started_at: float | None = None) -> None:
         self.name = name
         self._documents = documents
         self._consistency = consistency
+        self._started_at = started_at
+        self._streams: dict[tuple[object, str], float] = {}
+        """By caller and conversation, when the turn or the stream began whose block the caller is in."""
+
+    def since(self, started_at: float | None) -> "Persona":
+        """A handle for work that began at this Unix time. Its writes raise Conflict if a deletion or an erasure has overtaken it."""
+        return Persona(self._documents, self.name, self._consistency, started_at)
 
     async def _request(self, method: str, action: str, body: Any = None, **query: str) -> dict[str, Any]:
         query |= level_options(self._consistency)
-        return await self._documents.request(method, self._path(action), query, body, collection=COLLECTION)
+        conversation = query.get("conversation") or (body or {}).get("conversation", "")
+        started = self._started_at or self._streams.get((current_caller(), conversation))
+        return await self._documents.request(method, self._path(action), query, body, collection=COLLECTION, started=started)
 
     def _path(self, action: str) -> str:
         return f"/v1/personas/{segment(self.name)}/{action}"
@@ -183,12 +193,11 @@ class Persona:
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
-        `started_at`. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. `started_at` is that of `since`.
+        The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
-        query = {"started_ms": str(math.ceil(started_at * 1000))} if started_at else {}
-        await self._character("PUT", _character_owner(user), body, **query)
+        await self._character("PUT", _character_owner(user), body, started_at or self._started_at)
 
     async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
@@ -198,9 +207,9 @@ class Persona:
         """Its chats and memories stay."""
         await self._character("DELETE", _character_owner(user))
 
-    async def _character(self, method: str, user: str | None, body: object = None, **query: str) -> dict[str, Any] | None:
+    async def _character(self, method: str, user: str | None, body: object = None, started: float | None = None) -> dict[str, Any] | None:
         """The route takes no consistency level or session."""
-        response = await self._documents.request(method, self._path("character"), _given(user=user, **query), body)
+        response = await self._documents.request(method, self._path("character"), _given(user=user), body, started=started)
         character: dict[str, Any] | None = response["character"]
         return character
 
@@ -308,7 +317,17 @@ class Persona:
             return await self._request("POST", "stream", tokens, conversation=conversation, **reply)
 
         follow = partial(self._reply_pages, conversation)
-        return ReplyWriter(self._request, {}, start=start, post=post, follow=follow, idle_timeout_s=idle_timeout_s)
+        block = self._stream_block(conversation, time.time())
+        return ReplyWriter(self._request, {}, start=start, post=post, follow=follow, idle_timeout_s=idle_timeout_s, block=block)
+
+    @contextmanager
+    def _stream_block(self, conversation: str, started_at: float) -> Iterator[None]:
+        stream = current_caller(), conversation
+        self._streams[stream] = started_at
+        try:
+            yield
+        finally:
+            self._streams.pop(stream, None)
 
     async def stop_message(self, conversation: str, id: str) -> str:
         """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
@@ -503,3 +522,4 @@ class Persona:
 
     async def delete_conversation(self, conversation: str) -> None:
         await self._request("DELETE", "conversations", conversation=conversation)
+        self._streams.pop((current_caller(), conversation), None)

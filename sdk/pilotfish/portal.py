@@ -32,6 +32,13 @@ class Interrupted(BaseException):
         self.error = error
 
 
+def current_caller() -> object:
+    """Identify the application's thread, greenlet or task for which a coroutine runs."""
+    if INLINE_CALLER.get() is not None:
+        return threading.get_ident()
+    return BLOCKING_CALLER.get() or asyncio.current_task()
+
+
 async def sleep(seconds: float) -> None:
     if INLINE_CALLER.get() is None:
         await asyncio.sleep(seconds)

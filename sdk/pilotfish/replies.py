@@ -4,7 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Self
@@ -55,6 +55,7 @@ class ReplyWriter:
         post: Callable[..., Awaitable[Page]] | None = None,
         follow: Callable[[str, str, str], AsyncIterator[Page]] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
+        block: AbstractContextManager[None] | None = None,
     ) -> None:
         self.id: str = ""
         """The message's, once the block has been entered."""
@@ -67,6 +68,8 @@ class ReplyWriter:
         self._start = start or partial(request, "POST", "messages", {**first, "streaming": True})
         self._post = post or partial(request, "POST", "stream", conversation=first["conversation"])
         self._follow = follow
+        self._block = block or nullcontext()
+        """Entered and left together with this writer."""
         self._idle_timeout_s = idle_timeout_s
         self._written_at = 0.0
         self._run = 0
@@ -94,6 +97,7 @@ class ReplyWriter:
         self._acknowledged_parts = self._parts_length = length_of(self.parts)
         self._written_at = time.monotonic()
         self._sender = asyncio.create_task(self._send_until_ended())
+        self._block.__enter__()
         return self
 
     def write(self, text: str) -> bool:
@@ -147,6 +151,7 @@ class ReplyWriter:
         return await self._end("interrupted", payload, metadata, END_PATIENCE_S)
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._block.__exit__(None, None, None)
         if kind is None:
             await self.finish()
             return

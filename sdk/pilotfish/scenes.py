@@ -52,10 +52,15 @@ class SceneEvent:
 class Scene:
     """`sidecar.scene(name)`. Needs `consensus`; with `scope="global"` the order holds across regions."""
 
-    def __init__(self, api: Api, name: str) -> None:
+    def __init__(self, api: Api, name: str, started_at: float | None = None) -> None:
         self.name = name
+        self._started_at = started_at
         self._api = api
         self._path = f"/v1/scenes/{segment(name)}"
+
+    def since(self, started_at: float) -> "Scene":
+        """A handle for work that began at this Unix time. Its writes raise Conflict if a deletion or an erasure has overtaken it."""
+        return Scene(self._api, self.name, started_at)
 
     async def set_turns(self, players: Sequence[str], *, turn_s: float = 60.0) -> SceneEvent:
         """Give the players turns of at most `turn_s`, starting now with the first. An empty list ends turn-taking."""
@@ -170,7 +175,7 @@ class Scene:
     async def _write(self, method: str, path: str, body: object) -> dict[str, Any]:
         headers = {"Idempotency-Key": secrets.token_urlsafe(12), "Content-Type": "application/json"}
         data = None if body is None else json_body(body)
-        return await self._ask(Call(method, self._path + path, {}, headers, data))
+        return await self._ask(Call(method, self._path + path, {}, headers, data, started=self._started_at))
 
     async def _ask(self, call: Call, wait_s: float = 0.0) -> dict[str, Any]:
         try:

@@ -52,8 +52,8 @@ class Documents:
     ) -> Document:
         """A handle whose requests use this level instead of the collection's. A level that cannot be met raises Unavailable.
 
-        Its writes raise Conflict if their user was erased after the Unix time `started_at`. By default, that is the last read of the
-        document through this handle, or else through this client.
+        Its writes raise Conflict if the document was deleted, or its user erased, after the Unix time `started_at`. By default, that is
+        when this handle last read the document.
         """
         return Document(
             self._portal,
@@ -107,6 +107,10 @@ class Documents:
         A persona with the same name stays, unless `user_only` is false.
         """
         return self._portal.run(self.asynchronous.erase(subject, wait_s=wait_s, repeat_after_s=repeat_after_s, user_only=user_only))
+
+    def readmit(self, user: str) -> None:
+        """Declare that an erased user is back, so that others may write about them again. The user's own message does the same."""
+        self._portal.run(self.asynchronous.readmit(user))
 
     def export_persona(self, persona: str, *, wait_s: float = 10.0) -> Export:
         """A persona's data, with every user's chats with it."""
@@ -222,6 +226,10 @@ class Persona:
     def name(self) -> str:
         return self.asynchronous.name
 
+    def since(self, started_at: float | None) -> Persona:
+        """A handle for work that began at this Unix time. Its writes raise Conflict if a deletion or an erasure has overtaken it."""
+        return Persona(self._portal, self.asynchronous.since(started_at))
+
     def remember(
         self,
         content: str,
@@ -300,8 +308,8 @@ class Persona:
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
 
-        With `user`, it is that user's own character, which nobody else sees. Raises Conflict if they were erased after the Unix time
-        `started_at`. The other options are those of `completions.personas`.
+        With `user`, it is that user's own character, which nobody else sees. `started_at` is that of `since`.
+        The other options are those of `completions.personas`.
         """
         self._portal.run(
             self.asynchronous.set_character(

@@ -138,6 +138,10 @@ class Scene:
     def name(self) -> str:
         return self.asynchronous.name
 
+    def since(self, started_at: float) -> Scene:
+        """A handle for work that began at this Unix time. Its writes raise Conflict if a deletion or an erasure has overtaken it."""
+        return Scene(self._portal, self.asynchronous.since(started_at))
+
     def set_turns(self, players: Sequence[str], *, turn_s: float = 60.0) -> SceneEvent:
         """Give the players turns of at most `turn_s`, starting now with the first. An empty list ends turn-taking."""
         return self._portal.run(self.asynchronous.set_turns(players, turn_s=turn_s))

@@ -27,7 +27,6 @@ from pilotfish.live import LiveConnection
 from pilotfish.pacing import EncodingPacer
 from pilotfish.portal import INLINE_CALLER, on_loop, sleep
 from pilotfish.process import detect_fork, leave_to_parent, reset_after_fork
-from pilotfish.recent_reads import RecentReads
 from pilotfish.session import Command, OpenSession, Sessions
 from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
@@ -69,6 +68,8 @@ class Call:
     """From `new_watch_id`. A long poll with it goes over the live connection."""
     is_renewal: bool = False
     """It keeps a lease or a session alive, so it does not wait behind other requests."""
+    started: float | str | None = None
+    """When the work behind a write began: a Unix time, which is sent as an age, or an agent's `Pilotfish-Started`."""
 
 
 class _NoSession(Exception):
@@ -91,7 +92,6 @@ class Transport:
         self._has_tls = address.base.startswith("https:")
         self._common_query = ""
         """Parameters that every request has."""
-        self.document_reads = RecentReads()
         self._closed = False
         self._start()
         reset_after_fork(self)
@@ -220,6 +220,9 @@ class Transport:
         while True:
             last: SidecarError
             retry_after_s: float | None = None
+            if call.started:
+                started = call.started if isinstance(call.started, str) else f"{max(time.time() - call.started, 0.0):.4f}s"
+                call = replace(call, headers={**call.headers, "Pilotfish-Started": started})
             try:
                 server_s = min(left_s, SERVER_TIMEOUT_S_MAX) if tells_server else None
                 answer = await self.once(call, left_s + ANSWER_S + waits_s, server_s, waits_s > 0, fails_fast)

@@ -32,6 +32,7 @@ ARGUMENT_HELP = {
     "operations": "JSON list of operations, or - for standard input",
     "where": 'JSON conditions, such as {"guild": "red", "score": {"gte": 10}}',
     "subject": "ID of the user or persona",
+    "user": "the user's ID",
     "replica": "replica ID, as shown by `status`",
     "webhook": "its name in `documents.webhooks`",
 }
@@ -73,6 +74,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     command("export", "print a user's data; exit 1 if it may be incomplete", "subject")
     command("erase", "irreversibly erase a user's data; exit 1 unless the erasure is complete", "subject")
     command("erasure", "check an earlier erase; exit 1 unless it is complete", "subject")
+    command("readmit", "declare that an erased user is back, so that data about them can be stored again", "user")
     import_chats.add_arguments(command("import-chats", "import SillyTavern chats and ChatGPT exports; exit 1 if any could not be"))
     resend = command("resend", "send all stored data to a webhook or destination again, and show the progress", "webhook")
     mode = resend.add_mutually_exclusive_group()
@@ -180,6 +182,9 @@ def _administer(documents: Documents, args: argparse.Namespace) -> int:
         return 0
     if args.command == "retire":
         documents.retire(args.replica)
+        return 0
+    if args.command == "readmit":
+        documents.readmit(args.user)
         return 0
     if args.command == "repair":
         return _repair(documents, args)

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.json import Decoder
 
 from agent.documents.api.endpoints import RepairRequest
+from agent.documents.api.late_writes import Fence, catch_up
 from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
@@ -17,10 +18,12 @@ from agent.documents.crdt.operations import DocumentUpdate
 from agent.documents.crdt.partial import Selection
 from agent.documents.crdt.render import Resolvers
 from agent.documents.engine.jobs import EDIT_STATUS, Phase
+from agent.documents.erasure.records import record_return
 from agent.documents.keys import DocumentKey, check_name, public
 from agent.documents.queries import responses_of
 from agent.documents.replication.comparison import findings
-from agent.documents.subjects.late_writes import late_write_guard
+from agent.documents.replication.core.partitions import partition_of
+from agent.documents.stored_names import REVOKED_API_KEYS
 from agent.documents.upkeep.bootstrap import start_serving
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -113,8 +116,16 @@ class DocumentApi:
                 editor.expire_at(ttl_s and time.time() + ttl_s)
 
         key = self._key(call)
-        guard = late_write_guard(call.plan, key, subject, value)
-        return await self._requests.write(call, key, edit, subject, selection, is_conditional=is_conditional, guard=guard)
+        fence = Fence.of(self._requests, call.plan)
+        guard = None if key.collection == REVOKED_API_KEYS else partial(fence.check_document, key, subject, value)
+        write = partial(self._requests.write, call, key, edit, subject, selection, is_conditional=is_conditional, guard=guard)
+        return await fence.run(write, self._requests.deadline(call))
+
+    async def readmit(self, call: Call) -> Response:
+        user = check_name("subject", path_name(call))
+        await catch_up(self._requests, self._requests.deadline(call))  # the erasure may have been requested in another region
+        await self._service.on_replica(partition_of(user), partial(record_return, subject=user), Phase.WRITE)
+        return {"readmitted": user}
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, self._key(call), Editor.delete)

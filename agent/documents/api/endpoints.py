@@ -295,6 +295,17 @@ _SUBJECTS: Final = (
         browser=erase_own_data,
         browser_cost=20,
     ),
+    DocumentEndpoint(
+        "POST",
+        "subjects/{name}/return",
+        "documents.readmit",
+        summary="Declare that an erased user is back, so that others may write about them again",
+        response=responses.SubjectReadmitted,
+        access=all_documents,
+        is_audited=True,
+        is_idempotent=True,
+        partition_by=lambda call: "",
+    ),
 )
 
 API: Final = Api(

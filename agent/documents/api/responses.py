@@ -82,6 +82,10 @@ class SubjectErasure(TypedDict):
     undecided: NotRequired[list[str]]
 
 
+class SubjectReadmitted(TypedDict):
+    readmitted: str
+
+
 class ReplicaStarted(TypedDict):
     replica: str
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -13,6 +14,7 @@ from msgspec import Struct
 from agent.core.histogram import Histogram
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension, layouts_of
+from agent.documents.api.late_writes import Start
 from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
 from agent.documents.api.retries import UNDECIDABLE, Attempts, Retry, UndecidedWrites, outcome_unknown
 from agent.documents.api.watches import Watches
@@ -178,6 +180,8 @@ class Routes:
         conditions = conditions_of(call)
         fields = self._name_ignored(endpoint, call.plan)
         is_document = endpoint.path.startswith("documents/") and not _is_listing(endpoint, call.plan)
+        if is_document and endpoint.is_read:
+            fields += b"Pilotfish-Started: %d\r\n" % (time.time() * 1000)
         # A response without an entity tag always meets If-None-Match.
         if conditions and not is_document and (endpoint.method != "GET" or conditions.if_match is not None):
             raise ApiError(400, "bad_request", "If-Match and If-None-Match apply only to /v1/documents/COLLECTION/ID", NO)
@@ -267,6 +271,8 @@ class Routes:
         partition = self._partition_of(endpoint, call)
         has_cells = self._service is not None and self._service.residency is not None
         client_retry = None if attempts is None else Retry.of_client(plan)
+        start = Start.of(plan).parameters()
+        given = plan.parameters | start
         needs_key = not key and endpoint.method != "GET" and (forwarder.may_forward or has_cells)
         if needs_key:
             key = secrets.token_urlsafe(12)  # a change of owner may repeat the request
@@ -277,10 +283,10 @@ class Routes:
         def parameters() -> dict[str, bytes]:
             """Of the next attempt."""
             if attempts is None or partition is None:
-                return plan.parameters
+                return given
             forwarded_retry = attempts.add(forwarder.owners.names[partition])
             retry = client_retry or forwarded_retry
-            return plan.parameters if retry is None else retry.added_to(plan.parameters)
+            return given if retry is None else retry.added_to(given)
 
         def request() -> ForwardedRequest:
             timeout_s = plan.timeout_s if "wait" in plan.parameters else max(deadline - self._loop.time(), 0.0)
@@ -289,7 +295,7 @@ class Routes:
             )
 
         def local() -> Awaitable[Reply]:
-            return self._handle(endpoint, self._rebuild(request()) if needs_key or client_retry else call)
+            return self._handle(endpoint, self._rebuild(request()) if needs_key or client_retry or start else call)
 
         try:
             return await forwarder.run(target, local, _REQUEST, request, deadline + wait_time(call))

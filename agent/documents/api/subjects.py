@@ -12,7 +12,6 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.core.clocks.hybrid import make
 from agent.documents import queries, stale_destinations
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Requests, Response, path_name, wait_time
@@ -23,15 +22,15 @@ from agent.documents.erasure import records as erasure
 from agent.documents.erasure.intents import Intent
 from agent.documents.erasure.ownership import undecided_collections
 from agent.documents.forwarding.forwarder import Operation
-from agent.documents.hooks import Share
-from agent.documents.keys import DocumentKey, check_name, persona_subject
+from agent.documents.keys import check_name, persona_subject
 from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.core.roster import KnownReplica
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.residency import CELL_UNAVAILABLE
-from agent.documents.scanner import Reader, Scanner
+from agent.documents.scanner import Scanner
 from agent.documents.store import FAILOVER, RESTORE, NotOwnerError
+from agent.documents.stored_names import REVOKED_API_KEYS
 from agent.documents.subjects.erased_users import serve_erasures
 from agent.documents.subjects.external import pending_stores
 from agent.documents.subjects.revocation import serve_checks
@@ -74,6 +73,7 @@ class SubjectQuery(Struct, frozen=True, array_like=True):
 
 class WrittenQuery(Struct, frozen=True, array_like=True):
     collection: str
+    """The one that an owner of 0.9 searches."""
     subject: str
     since: float
     partitions: list[int]
@@ -103,17 +103,12 @@ _HAS_DATA: Final = Operation("subject.has_data", SubjectQuery, bool)
 _KNOWS_PERSONAS: Final = Operation("subject.knows_personas", SubjectQuery, bool)
 """An agent of 0.9 exports or erases a persona only once every owner has answered this."""
 HAS_WRITTEN: Final = Operation("subject.has_written", WrittenQuery, bool)
-"""Whether the subject has a value in the collection that is newer than a time."""
+"""Whether the subject has returned since the erasure with this time."""
 
 
 def _place(document: queries.Rendered) -> tuple[str, str]:
     """Exports are in this order."""
     return document.collection, document.id
-
-
-def _documents_written_since(reader: Reader, collection: str, subject: str, stamp: int) -> list[DocumentKey]:
-    select = "SELECT DISTINCT document FROM $entries WHERE {scope} AND subject = ? AND collection || '' = ? AND stamp >= ?"
-    return [DocumentKey(collection, name) for (name,) in reader.query(select, subject, collection, stamp)]
 
 
 def _has_request(replica: Replica, query: SubjectQuery, *, has_cells: bool) -> bool:
@@ -155,7 +150,6 @@ class SubjectApi:
         self._extensions = extensions
         self._exporter = Exporter(requests.service, scanner, extensions)
         self._requests = requests
-        self._scanner = scanner
         self._service = requests.service
         self._worker = requests.service.worker
         self._engine = requests.service.worker.engine
@@ -240,15 +234,26 @@ class SubjectApi:
             return await anext(found, None) is not None
 
     async def _has_written_part(self, query: WrittenQuery, peer: str) -> bool:
-        await self._service.refresh()  # applies what another region has sent
-        stamp = make(int(query.since * 1000))
-        scan = partial(_documents_written_since, collection=query.collection, subject=query.subject, stamp=stamp)
-        by_partition = await self._scanner.run(query.partitions, scan)
-        return any(not self._is_namesakes(query.subject, key) for keys in by_partition for key in keys)
+        """Data that a confirmed erasure has left also shows a return. Earlier releases recorded none, and a move carries only the data."""
+        subject = query.subject
+        others = self._service.replicas
+        confirmed: list[int] = []
 
-    def _is_namesakes(self, user: str, key: DocumentKey) -> bool:
-        """Whether what the document has under the user's name belongs to a persona with that name."""
-        return any(extension.share_of_namesake(user, key) is Share.NOTHING for extension in self._extensions)
+        def has_returned(replica: Replica) -> bool:
+            state = erasure.erasure_state(replica, subject)
+            if state.requested_at < query.since:
+                return False
+            if subject not in replica.erasing and not erasure.unconfirmed(replica, subject, others):
+                confirmed.append(replica.partition)
+            return state.has_returned
+
+        if any(await self._in_steps(SubjectQuery(query.partitions, subject), lambda replicas: any(map(has_returned, replicas)))):
+            return True
+        async with aclosing(self._exporter.documents(confirmed, subject, user_only=True)) as found:
+            async for document in found:
+                if document.collection != REVOKED_API_KEYS:
+                    return True
+        return False
 
     async def erase(self, call: Call) -> Response:
         """Responds only once every partition has the request, so that writes after the response survive."""

@@ -81,6 +81,11 @@ class Document:
         return max(self._tombstones[()].values(), key=Entry.order)
 
     @property
+    def deletion_stamp(self) -> int:
+        """The stamp of its last deletion, even if it has content again. 0 if there was none, or only an expiry."""
+        return max((entry.stamp for entry in self.markers(()) if entry.value != expiry.EXPIRED), default=0)
+
+    @property
     def is_being_deleted(self) -> bool:
         """Whether it has been deleted, and its events are still being removed."""
         return MarkerPath.DELETING in self._tombstones

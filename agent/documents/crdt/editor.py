@@ -249,11 +249,11 @@ class Editor:
         if any(entry.kind in CUMULATIVE for entry in entries):
             self._insert(Kind.TOMBSTONE, path, "", b"")
 
-    def delete(self) -> None:
+    def delete(self, cause: bytes = b"") -> None:
         """Delete the document. Must be the change's only edit."""
         self.document.entries_below(())  # applying the change needs all of them
         self.deletes_document = True
-        self._insert(Kind.TOMBSTONE, (), "", b"", subject=expiry.ephemeral_mark(self.gone_by or None))
+        self._insert(Kind.TOMBSTONE, (), "", cause, subject=expiry.ephemeral_mark(self.gone_by or None))
 
     def keep_if_empty(self) -> None:
         """Make a document without fields exist as an empty object."""

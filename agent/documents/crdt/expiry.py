@@ -14,6 +14,8 @@ from agent.core.clocks.vector import Vector
 from agent.documents.crdt.entries import Entry, FieldPath
 from agent.documents.stored_names import FORMER_EPHEMERAL_PREFIX, SubjectPrefix
 
+EXPIRED: Final = b"expired"
+"""The value of the tombstone that a time to live leaves."""
 PATH: Final[FieldPath] = ("",)
 _EPHEMERAL_PREFIXES: Final = (SubjectPrefix.EPHEMERAL, FORMER_EPHEMERAL_PREFIX)
 

@@ -1,4 +1,4 @@
-"""Tells a write whether its subject has just been erased, usually without a statement. All calls block."""
+"""Tells a write whether its subject has been erased, usually without a statement. All calls block."""
 
 from typing import Final, NamedTuple
 
@@ -9,6 +9,7 @@ from agent.documents.replica import ERASURES, Replica
 from agent.documents.replication.core.clock import CausalClock
 
 SUBJECTS_MAX: Final = 256
+NEVER_ERASED_MAX: Final = 4096
 SKEW_S: Final = 60.0
 """Allows for the difference between the database's clock and the agents'."""
 _HINT: Final = DocumentKey(ERASURES, "")
@@ -20,6 +21,8 @@ class Latest(NamedTuple):
     subjects: frozenset[str]
     since: float
     """They include every subject that was erased after this time."""
+    never_erased: set[str]
+    """Further subjects that have been looked up."""
 
 
 def _complete_since(rows: list[tuple[str, float]]) -> float:
@@ -36,7 +39,7 @@ def _latest(replica: Replica) -> Latest:
         rows = replica.query(_LATEST, ERASURES, SUBJECTS_MAX)
         archived = archive.latest(replica.query, SUBJECTS_MAX) if replica.partition else []
         since = max(_complete_since(rows), _complete_since(archived))
-        latest = Latest(clock, frozenset(subject for subject, _ in (*rows, *archived)), since)
+        latest = Latest(clock, frozenset(subject for subject, _ in (*rows, *archived)), since, set())
         replica.keep_hint(_HINT, latest)
     return latest
 
@@ -46,7 +49,12 @@ def erased_since(replica: Replica, subject: str, time: float) -> float | None:
     if ERASURES not in replica.clocks:
         return None
     latest = _latest(replica)
-    if subject not in latest.subjects and time > latest.since:
+    if subject in latest.never_erased or (subject not in latest.subjects and time >= latest.since):
         return None
     requested_at = erasure_state(replica, subject).requested_at
+    if not requested_at:
+        if len(latest.never_erased) >= NEVER_ERASED_MAX:
+            latest.never_erased.clear()
+        latest.never_erased.add(subject)
+        return None
     return requested_at if requested_at >= time else None

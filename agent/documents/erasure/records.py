@@ -9,6 +9,7 @@ replicas scrub their logs.
 """
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 import msgspec
@@ -28,6 +29,8 @@ from agent.documents.replication.core.roster import KnownReplica
 
 REQUEST: Final = "request"
 REPLAY: Final = "replay"
+RETURNED: Final = "returned"
+"""The time of the last erasure after which the subject has returned."""
 OVERDUE_S: Final = 10.0
 
 
@@ -124,6 +127,7 @@ class ErasureState(NamedTuple):
     """The IDs of the replicas that have not. They will remove what they have written for the subject so far."""
     user_only: bool = False
     """The latest requests spare a persona with the subject's name."""
+    has_returned: bool = False
 
 
 def erasure_state(replica: Replica, subject: str, others: Sequence[KnownReplica] = ()) -> ErasureState:
@@ -136,7 +140,15 @@ def erasure_state(replica: Replica, subject: str, others: Sequence[KnownReplica]
     done_stamp = max((entry.stamp for entry in record.field(("done", replica.store.lineage)).walk()), default=0)
     unacknowledged = [known for known in others if not _has_acknowledged(record, known.progress, 1)]
     waiting_for = frozenset(known.progress.replica for known in unacknowledged)
-    return ErasureState(requested_at, physical_ms(done_stamp) / 1000, waiting_for, user_only)
+    has_returned = any(float(entry.value) >= requested_at for entry in record.field((RETURNED,)).walk())
+    return ErasureState(requested_at, physical_ms(done_stamp) / 1000, waiting_for, user_only, has_returned)
+
+
+def record_return(replica: Replica, subject: str, erased_at: float = inf) -> None:
+    """Note that the subject is back, unless it has been erased again since `erased_at`."""
+    state = erasure_state(replica, subject)
+    if 0 < state.requested_at <= erased_at and not state.has_returned:
+        replica.write(DocumentKey(ERASURES, subject), Write(lambda editor: editor.set((RETURNED,), state.requested_at)))
 
 
 def request_erasure(

@@ -45,7 +45,11 @@ _PREFLIGHT: Final = (
     b"Access-Control-Allow-Headers: Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, *\r\n"
     b"Access-Control-Max-Age: 7200\r\n"
 )
-_CORS: Final = b"Access-Control-Allow-Origin: %b\r\nAccess-Control-Expose-Headers: ETag, Retry-After, Pilotfish-Cell\r\nVary: Origin\r\n"
+_CORS: Final = (
+    b"Access-Control-Allow-Origin: %b\r\n"
+    b"Access-Control-Expose-Headers: ETag, Retry-After, Pilotfish-Cell, Pilotfish-Started\r\n"
+    b"Vary: Origin\r\n"
+)
 BURST_S: Final = 5.0
 """An idle user may send this many seconds' worth of requests at once."""
 IN_FLIGHT_MAX: Final = 32

@@ -12,6 +12,7 @@ from msgspec import Raw
 from msgspec.json import encode
 
 from agent.core.access import RequiredGrant
+from agent.documents.interface.subjects import Start
 from agent.roleplay.scenes.interfaces import Subscription, View
 from agent.roleplay.scenes.model import (
     Change,
@@ -270,7 +271,7 @@ def _compacted(wanted: int, oldest: int, sequence: int) -> ApiError:
 
 def _identified(call: Call, change: Change) -> Change:
     fingerprint = blake2b(call.plan.route.label.encode() + call.body, digest_size=6).digest()
-    return change._replace(request=call.plan.sender.idempotency, fingerprint=fingerprint)
+    return change._replace(request=call.plan.sender.idempotency, fingerprint=fingerprint, started_ms=Start.of(call.plan).for_deletions)
 
 
 def _checked(data: Raw) -> bytes:

@@ -218,7 +218,9 @@ class DocumentView:
 
     async def commit(self, change: Change, deadline: float) -> bool:
         state = change.apply(self.state) if change.kind == "turns" else None
-        draft = Draft(change.author, Raw(change.data), state, request=change.request, fingerprint=change.fingerprint)
+        draft = Draft(
+            change.author, Raw(change.data), state, request=change.request, fingerprint=change.fingerprint, started_ms=change.started_ms
+        )
         return await self._scene.commit(self.keys, self._loaded.head, change.kind, draft, change.timer_s(self.state), deadline)
 
     def pushed_for_s(self) -> float:

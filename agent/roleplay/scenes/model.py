@@ -100,6 +100,7 @@ class Change(NamedTuple):
     request: str = ""
     """The idempotency key."""
     fingerprint: bytes = b""
+    started_ms: int = 0
 
     def refusal(self, name: str, state: SceneState) -> ApiError | None:
         if self.kind == "act" and (state.player != self.author or self.turn not in (None, state.turn)):

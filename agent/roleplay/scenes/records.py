@@ -19,10 +19,10 @@ from msgspec.structs import replace
 
 from agent.core.clocks.hybrid import physical_ms
 from agent.documents.crdt.document import Document
-from agent.documents.crdt.editor import EditError, Editor
+from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.interface.jobs import Replica, Write
-from agent.documents.interface.subjects import USER_ERASED, erased_owners
+from agent.documents.interface.subjects import Fence, erased_owners
 from agent.documents.keys import DocumentKey, check_name
 from agent.roleplay.scenes.extension import COLLECTION as COLLECTION
 from agent.roleplay.scenes.model import EMPTY, NULL, Change, SceneEvent, SceneState, erased_event
@@ -56,6 +56,8 @@ class Head(Struct, frozen=True):
     """The Unix time just before the turn's timer started, or 0 if unknown. It tells watchers when to look, and never ends a turn."""
     copied_from: str = ""
     """If the scene began as a copy of a retired region's, the last `draft` of that original."""
+    deleted_ms: int = 0
+    """The Unix time of its last deletion."""
 
 
 class Draft(Struct, frozen=True, omit_defaults=True):
@@ -67,10 +69,12 @@ class Draft(Struct, frozen=True, omit_defaults=True):
     request: str = ""
     fingerprint: bytes = b""
     copied_from: str = ""
+    started_ms: int = 0
+    """When the work behind the request began, if that is known."""
 
 
 _decode_head = Decoder(Head).decode
-_decode_draft = Decoder(Draft).decode
+decode_draft = Decoder(Draft).decode
 _decode_range = Decoder(tuple[int, int]).decode
 
 
@@ -112,20 +116,14 @@ def has_deleted_events(document: Document) -> bool:
     return _DELETED in document.root.children
 
 
-def store_draft(replica: Replica, key: DocumentKey, draft: str, content: bytes) -> None:
-    author = _decode_draft(content).author
-    if author is not None:
-        _refuse_late_event(replica, key, author)
-    replica.write(key, Write(lambda editor: editor.set((_DRAFTS, draft), Raw(content)), subject_of(author)))
-
-
-def _refuse_late_event(replica: Replica, key: DocumentKey, author: str) -> None:
-    """A scene that has just been erased with its user starts again only with their own event, or with a turn order."""
-    for user in erased_owners(replica, key):
-        has_restarted = user not in replica.erasing and head_of(replica.document(key)).scene.sequence > 0
-        if author != user and replica.version(key) and not has_restarted:
-            detail = f"{user} has just been erased; if they have returned, post their own event or set the turn order first"
-            raise EditError(USER_ERASED, detail)
+def store_draft(replica: Replica, key: DocumentKey, draft: str, content: bytes, fence: Fence) -> None:
+    stored = decode_draft(content)
+    subject = subject_of(stored.author)
+    is_clients_event = stored.fingerprint and (stored.author is not None or stored.state is not None)  # unlike a timeout or a deletion
+    if is_clients_event:
+        fence.start.check_deletion(head_of(replica.document(key)).deleted_ms)
+        fence.check({subject, *erased_owners(replica, key)}, replica)
+    replica.write(key, Write(lambda editor: editor.set((_DRAFTS, draft), Raw(content)), subject))
 
 
 def drop_draft(replica: Replica, key: DocumentKey, draft: str) -> None:
@@ -145,11 +143,13 @@ def settle(replica: Replica, key: DocumentKey, pointer: Pointer) -> None:
         return
     before = head_of(document)
     entries = _draft_entries(document, pointer.draft)
-    draft = _decode_draft(entries[0].value) if entries else Draft()  # its author was erased meanwhile
+    draft = decode_draft(entries[0].value) if entries else Draft()  # its author was erased meanwhile
     change = Change(pointer.kind, draft.author, bytes(draft.data))
     head = replace(before, scene=draft.state or change.apply(before.scene), draft=pointer.draft, order=pointer.order)
     if draft.copied_from:
         head = replace(head, copied_from=draft.copied_from)
+    if pointer.kind == "delete" and entries:
+        head = replace(head, deleted_ms=physical_ms(entries[0].stamp))
     replaces_events = pointer.kind in ("delete", "move")
     if replaces_events:
         head = replace(head, generation=before.generation + 1, oldest=draft.oldest, turn_started_ms=0)

@@ -16,6 +16,7 @@ from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.owners import Forwarder, Operation
 from agent.documents.interface.routes import LevelUnavailable, Requests, Requirement
 from agent.documents.interface.service import DISCOVERING, NotOwnerError, Versioned
+from agent.documents.interface.subjects import Fence, Start
 from agent.documents.keys import DocumentKey
 from agent.roleplay.scenes import records, retired
 from agent.roleplay.scenes.model import SceneEvent, SceneState
@@ -256,15 +257,18 @@ class SceneStorage:
 
     async def _store(self, query: Query[Store], peer: str) -> tuple[bool, str]:
         store = query.argument
+        deadline = self._requests.loop.time() + query.timeout_s
         if store.proposes:
-            await self._wait_until_copyable(store.region, self._requests.loop.time() + query.timeout_s)
+            await self._wait_until_copyable(store.region, deadline)
+        draft = records.decode_draft(store.content or b"{}")
+        fence = Fence(self._requests, Start(draft.started_ms, draft.started_ms), [draft.author or ""])
         living = self._living_regions() if store.region else None
 
         def write(replica: Replica, key: DocumentKey) -> bool:
             for event in store.events:
                 records.store_event(replica, key, store.generation, _decode_event(event))
             if store.content:
-                records.store_draft(replica, key, store.draft, store.content)
+                records.store_draft(replica, key, store.draft, store.content, fence)
             elif store.draft:
                 records.drop_draft(replica, key, store.draft)
             if store.purge:
@@ -273,7 +277,7 @@ class SceneStorage:
                     return True
             return records.has_deleted_events(replica.document(key))
 
-        return await self._run(query, write, Phase.WRITE)
+        return await fence.run(partial(self._run, query, write, Phase.WRITE), deadline)
 
     async def _copy(self, query: Query[CopyRange], peer: str) -> tuple[None, str]:
         return await self._run(query, partial(retired.copy_events, query.argument), Phase.WRITE)

@@ -23,7 +23,7 @@ class Account:
     gold: int
     items: list[str]
     read_at: float
-    """Writes pass it on, so that the agent refuses them if the account has been erased since, as during a slow upload."""
+    """Writes pass it on, so that the agent refuses them if an erasure or a deletion has come since, as during a slow upload."""
 
 
 def _digest(secret: str) -> str:

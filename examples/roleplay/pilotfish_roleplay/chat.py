@@ -17,7 +17,7 @@ class Chat:
     """One player's view of the common room, or of their private conversation."""
 
     def __init__(self, sidecar: AsyncSidecar, account: Account, is_private: bool) -> None:
-        self._persona = sidecar.persona(HOST)
+        self._persona = sidecar.persona(HOST).since(account.read_at)
         self._account = account
         self._name = f"{account.id}/private" if is_private else COMMON_ROOM
         self.replies = Replies(sidecar, account, BUILT_IN[HOST], self._name)

@@ -62,7 +62,8 @@ class Replies:
         self._is_group = (character.id, conversation) == (HOST, COMMON_ROOM)
         if not self._is_group and not conversation.startswith(f"{account.id}/"):
             raise NotFound("you have no such conversation")
-        self._persona = sidecar.persona(character.id, session=sidecar.documents.new_session(session) if session else None)
+        persona = sidecar.persona(character.id, session=sidecar.documents.new_session(session) if session else None)
+        self._persona = persona.since(account.read_at)
         self._account = account
         self._character = character
         self._conversation = conversation

@@ -4,25 +4,34 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict, is_dataclass
+from dataclasses import asdict, dataclass, field, is_dataclass
 from datetime import UTC, date, datetime
 from datetime import time as time_of_day
 from enum import Enum
 from itertools import takewhile
 from typing import Any
 from uuid import UUID
+from weakref import WeakKeyDictionary
 
+from langgraph.config import get_stream_writer
 from langgraph.store.base import BaseStore, GetOp, Item, ListNamespacesOp, MatchCondition, Op, PutOp, Result, SearchItem, SearchOp
 
 from pilotfish.adapters.graph_cache import ItemCache, StoredItem
 from pilotfish.adapters.graph_filters import matches
 from pilotfish.adapters.graph_ids import document_id, id_prefix
 from pilotfish.adapters.graph_ranking import rank
-from pilotfish.recent_reads import RecentReads
 from pilotfish.sync import Sidecar
 from pilotfish.update import Update
 
 Namespace = tuple[str, ...]
+
+
+@dataclass
+class _Run:
+    started_at: float
+    """When it first used the store."""
+    deleted: set[str] = field(default_factory=set)
+    """The documents that it has deleted itself, and so may write again."""
 
 
 class PilotfishStore(BaseStore):
@@ -30,6 +39,7 @@ class PilotfishStore(BaseStore):
 
     Export and erasure must know whose an item is, so it needs one of two arguments. `user_at` is the position of the user's ID in
     a namespace, which also stores the items in that user's cell. Or `user_of` returns their user, and leaves them where they are.
+    A write raises Conflict if a deletion or an erasure has overtaken its graph's run, or a job's Unix time `started_at`.
     """
 
     def __init__(
@@ -39,6 +49,7 @@ class PilotfishStore(BaseStore):
         *,
         user_of: Callable[[Namespace], str] | None = None,
         user_at: int | None = None,
+        started_at: float | None = None,
     ) -> None:
         if not isinstance(sidecar, Sidecar):
             raise TypeError("sidecar: expected a blocking Sidecar, also for asynchronous graphs")
@@ -51,16 +62,17 @@ class PilotfishStore(BaseStore):
         self._user_of = user_of
         self._user_at = user_at or 0
         self._cache = ItemCache(self._documents, collection)
-        self._reads = RecentReads()
+        self._started_at = started_at
+        self._runs: WeakKeyDictionary[object, _Run] = WeakKeyDictionary()
 
     def batch(self, ops: Iterable[Op]) -> list[Result]:
         """As in LangGraph's own stores, the reads of a batch do not see its writes. Each write is atomic, but the batch is not."""
         operations = list(ops)
         writes = {(op.namespace, op.key): _encode(op) for op in operations if isinstance(op, PutOp)}
-        read_at = {namespace: self._reads.latest(self._scope(namespace)) for namespace, _ in writes}
+        run = self._current_run()
         results = list(map(self._read, operations))
         for namespace, key in sorted(writes, key=lambda name: writes[name] is None):  # deletions last, so a refused move keeps its item
-            self._write(namespace, key, writes[namespace, key], read_at[namespace])
+            self._write(namespace, key, writes[namespace, key], run)
         return results
 
     async def abatch(self, ops: Iterable[Op]) -> list[Result]:
@@ -68,10 +80,8 @@ class PilotfishStore(BaseStore):
 
     def _read(self, op: Op) -> Result:
         if isinstance(op, GetOp):
-            self._reads.record([self._scope(op.namespace)], time.time())
             return self._get(op.namespace, op.key)
         if isinstance(op, SearchOp):
-            self._reads.record([self._scope(op.namespace_prefix)], time.time())
             return self._search(op)
         if isinstance(op, ListNamespacesOp):
             return self._list_namespaces(op)
@@ -79,9 +89,13 @@ class PilotfishStore(BaseStore):
             return None
         raise ValueError(f"unknown operation: {type(op).__name__}")
 
-    def _scope(self, namespace: Namespace) -> Namespace:
-        """The labels that tell whose items these are. `user_of` may not accept the prefix of a search."""
-        return namespace if self._user_of is not None else namespace[self._user_at : self._user_at + 1]
+    def _current_run(self) -> _Run:
+        """All nodes of a graph's run share a stream writer, which ends with the run. Outside a graph, each batch is a run."""
+        new = _Run(self._started_at or time.time())
+        try:
+            return self._runs.setdefault(get_stream_writer(), new)
+        except RuntimeError, KeyError:
+            return new
 
     def _stored(self, namespace: Namespace) -> Namespace:
         """The labels of the document's ID, whose first one decides its owner and its cell."""
@@ -96,11 +110,13 @@ class PilotfishStore(BaseStore):
         snapshot = self._documents.document(self._collection, document_id(self._stored(namespace), key)).get()
         return None if snapshot is None or snapshot.value is None else Item(**_item_fields(snapshot.value["item"]))
 
-    def _write(self, namespace: Namespace, key: str, value: str | None, read_at: float | None) -> None:
+    def _write(self, namespace: Namespace, key: str, value: str | None, run: _Run) -> None:
         now = time.time()
-        document = self._documents.document(self._collection, document_id(self._stored(namespace), key), started_at=read_at or now)
+        name = document_id(self._stored(namespace), key)
+        document = self._documents.document(self._collection, name, started_at=None if name in run.deleted else run.started_at)
         if value is None:
             document.delete()
+            run.deleted.add(name)
             return
         former = self._get(namespace, key)
         created_at = now if former is None else former.created_at.timestamp()

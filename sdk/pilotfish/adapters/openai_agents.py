@@ -31,6 +31,8 @@ class PilotfishSession(SessionABC):
         """Hides an addition of several requests from this session's other calls until it is whole."""
         self._latest: str | None = None
         """The ID of the last message that this session has read or added, which a run's output follows."""
+        self._latest_at = 0.0
+        """The Unix time just before that."""
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """The latest items, oldest first. A negative limit means all."""
@@ -38,6 +40,7 @@ class PilotfishSession(SessionABC):
             limit = self.session_settings.limit
         messages: list[Message] = []
         async with self._lock:
+            asked_at = time.time()
             while count := PAGE if limit is None or limit < 0 else min(limit - len(messages), PAGE):
                 page = await self._persona.history(self.session_id, count, before=messages[0].position if messages else "")
                 messages[:0] = page
@@ -45,6 +48,7 @@ class PilotfishSession(SessionABC):
                     break
             if limit != 0:
                 self._latest = messages[-1].id if messages else None
+                self._latest_at = asked_at
         return list(map(self._item_of, messages))
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
@@ -70,11 +74,13 @@ class PilotfishSession(SessionABC):
         """Each batch is atomic. If one of several fails, those that may have been stored are deleted."""
         sent: list[str] = []
         latest = self._latest
+        began_at = time.time()
         try:
             for batch in batches:
                 sent += [message["id"] for message in batch]
                 await self._append(batch, latest)
                 latest = batch[-1]["id"]
+                self._latest_at = began_at
         except SidecarError:
             if len(batches) > 1:
                 await self._delete(sent[::-1])
@@ -98,7 +104,8 @@ class PilotfishSession(SessionABC):
 
     async def _reply(self, batch: list[dict[str, Any]], cause: str) -> None:
         first, *others = batch
-        await self._persona.import_messages(self.session_id, [{**first, "reply_to": cause}, *others], user=self._user)
+        persona = self._persona.since(self._latest_at)
+        await persona.import_messages(self.session_id, [{**first, "reply_to": cause}, *others], user=self._user)
 
     async def _delete(self, ids: list[str]) -> None:
         for start in range(0, len(ids), _PARALLEL_DELETIONS):

@@ -33,10 +33,10 @@ class AIConsensusManager:
         return self._sidecar.persona(ai_id)
 
     async def propose_ai_memory_update(
-        self, ai_id: str, memory_id: str, content: str, importance_score: float = 0.5, user_id: str = ""
+        self, ai_id: str, memory_id: str, content: str, importance_score: float = 0.5, user_id: str = "", *, started_at: float | None = None
     ) -> None:
-        """Store or replace a memory. Without `user_id`, it enters no user's prompt."""
-        persona = self._persona(ai_id)
+        """Store or replace a memory. Without `user_id`, it enters no user's prompt. `started_at` is that of `Persona.since`."""
+        persona = self._persona(ai_id).since(started_at)
         await self._portal.run_async(persona.remember(content, id=memory_id, importance=importance_score, user=_owner(user_id)))
 
     async def propose_emotional_state_update(self, ai_id: str, emotional_changes: Mapping[str, float]) -> None:

@@ -3,7 +3,6 @@
 import { checkConditions } from "./conditions.js";
 import { type Query, duration, segment } from "./encoding.js";
 import { InvalidRequest } from "./errors.js";
-import { unixTime } from "./recent_reads.js";
 import type { Body, Result } from "./schemas.js";
 import { CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
 import type { Call, CallOptions, Transport } from "./transport.js";
@@ -51,7 +50,7 @@ export interface WatchOptions {
 }
 
 export interface DocumentOptions extends LevelOptions {
-  /** Writes throw Conflict if their user was erased after this Unix time in seconds. By default, it is the document's last read. */
+  /** Writes throw Conflict after a deletion or an erasure since this Unix time in seconds. By default, it is the handle's last read. */
   started_at?: number;
 }
 
@@ -127,7 +126,6 @@ async function* watch<T>(session: CausalSession, collection: string, query: Quer
       yield { collection, id: "", value: null, conflicts: [], consistency, degraded, cursor: after, reset: true };
       return yield* watch<T>(session, collection, query, { ...options, after: "" });
     }
-    session.transport.documentReads.record(collection, page.documents, unixTime());
     for (const { id, value } of page.documents) {
       if (value === null) delivered.delete(id);
       else delivered.add(id);
@@ -174,20 +172,13 @@ export class Documents {
     return new Document(this.causal, collection, id, levelQuery(level), started_at);
   }
 
-  async #readPage(collection: string, call: Call): Promise<Page> {
-    const askedAt = unixTime();
-    const page = await this.causal.send<Page>(collection, call);
-    this.causal.transport.documentReads.record(collection, page.documents, askedAt);
-    return page;
-  }
-
   /** All documents, or those with an ID prefix or with conflicts. Each appears once, even if it changes during the scan. */
   async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & ListingOptions & { conflicts?: boolean } = {}) {
     const [call, { prefix, conflicts, skip_deleted, ...level }] = splitOptions(options);
     const read = (after: string | undefined) => {
       const selection = { prefix, conflicts, skip_deleted: skip_deleted !== false || undefined };
       const query = { ...levelQuery(level), ...selection, limit: SCAN_PAGE, after };
-      return this.#readPage(collection, { ...call, method: "GET", path: collectionPath(collection), query });
+      return this.causal.send<Page>(collection, { ...call, method: "GET", path: collectionPath(collection), query });
     };
     const delivered = new Set<string>();
     for (let after: string | undefined, more = true; more; ) {
@@ -205,7 +196,7 @@ export class Documents {
     const delivered = new Set<string>();
     for (let after: string | undefined, more = true; more && delivered.size < limit; ) {
       const json = { ...query, after, limit: Math.min(limit - delivered.size, QUERY_PAGE) };
-      const page = await this.#readPage(collection, { ...call, method: "POST", path, query: levelQuery(level), json });
+      const page = await this.causal.send<Page>(collection, { ...call, method: "POST", path, query: levelQuery(level), json });
       yield* undelivered<T>(page, delivered);
       ({ cursor: after, more } = page);
     }
@@ -263,6 +254,11 @@ export class Documents {
     return this.causal.send("", { ...options, method: "GET", path: `/v1/subjects/${segment(persona)}/erasure`, query: { persona: true } });
   }
 
+  /** Declare that an erased user is back, so that others may write about them again. The user's own message does the same. */
+  async readmit(user: string, options: CallOptions = {}): Promise<void> {
+    await this.causal.send("", { ...options, method: "POST", path: `/v1/subjects/${segment(user)}/return` });
+  }
+
   /** The progress of an earlier `erase`. */
   async erasure(subject: string, options: CallOptions & { wait_s?: number } = {}): Promise<Erasure> {
     return this.causal.send("", { ...options, method: "GET", path: `/v1/subjects/${segment(subject)}/erasure` });
@@ -272,7 +268,8 @@ export class Documents {
 /** Each write is applied once, even across retries. */
 export class Document<T extends object = Fields> {
   readonly #path: string;
-  #readAt: number | undefined;
+  /** The agent's time of the last read, if that found the document. */
+  #lastRead: string | undefined;
 
   constructor(
     private readonly session: CausalSession,
@@ -286,12 +283,8 @@ export class Document<T extends object = Fields> {
 
   /** Null if the document has no fields. */
   async get(options: CallOptions = {}): Promise<Snapshot<T> | null> {
-    const askedAt = unixTime();
     const call: Call = { ...options, method: "GET", path: this.#path, query: this.level, expect: [404] };
-    const snapshot = await this.session.send<Snapshot<T> | null>(this.collection, call);
-    this.#readAt = askedAt;
-    this.session.transport.documentReads.record(this.collection, [this], askedAt);
-    return snapshot;
+    return this.session.send<Snapshot<T> | null>(this.collection, call, (started) => (this.#lastRead = started));
   }
 
   /** Replace the document. */
@@ -321,12 +314,11 @@ export class Document<T extends object = Fields> {
     checkConditions(options);
     const [call, { subject, ttl_s, if_match, if_absent }] = splitOptions(options);
     if (if_match === NO_ETAG) throw new InvalidRequest("if_match: expected the etag of a snapshot", "bad_request");
-    const readAt = this.#readAt ?? this.session.transport.documentReads.latest(this.collection, this.id);
-    const startedAt = method === "DELETE" ? undefined : (this.startedAt ?? readAt);
-    const started_ms = startedAt && Math.ceil(startedAt * 1000);
-    const query = { ...this.level, subject, started_ms, ttl: ttl_s === Infinity ? "none" : duration(ttl_s) };
+    const query = { ...this.level, subject, ttl: ttl_s === Infinity ? "none" : duration(ttl_s) };
     const headers = { "If-Match": if_match, "If-None-Match": if_absent ? "*" : undefined };
-    const receipt = await this.session.send<Receipt>(this.collection, { ...call, method, path: this.#path, query, headers, json });
+    const started = this.startedAt ?? this.#lastRead;
+    const receipt = await this.session.send<Receipt>(this.collection, { ...call, method, path: this.#path, query, headers, json, started });
+    if (method === "DELETE") this.#lastRead = undefined;
     return { etag: NO_ETAG, ...receipt };
   }
 }

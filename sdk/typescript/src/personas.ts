@@ -73,6 +73,8 @@ export async function* listConversations(session: CausalSession, path: string, q
 }
 
 export interface Turn {
+  /** For the turn's other writes, such as a title or a memory. See `Persona.since`. */
+  persona: Persona;
   conversation: string;
   /** What the prompt should quote. */
   context: Schemas["Context"];
@@ -91,17 +93,24 @@ export class Persona {
   readonly #path: string;
 
   constructor(
-    documents: Documents,
+    private readonly documents: Documents,
     readonly name: string,
-    level: LevelOptions,
+    private readonly level: LevelOptions,
+    private readonly startedAt?: number,
   ) {
     this.#session = documents.causal;
     this.#level = levelQuery(level);
     this.#path = `/v1/personas/${segment(name)}`;
   }
 
+  /** A handle for work that began at this Unix time in seconds. Its writes throw Conflict if a deletion or an erasure has overtaken it. */
+  since(started_at: number): Persona {
+    return new Persona(this.documents, this.name, this.level, started_at);
+  }
+
   #send<T>(method: Call["method"], action: string, call: Omit<Call, "method" | "path">): Promise<T> {
-    return this.#session.send(COLLECTION, { ...call, method, path: `${this.#path}/${action}`, query: { ...this.#level, ...call.query } });
+    const query = { ...this.#level, ...call.query };
+    return this.#session.send(COLLECTION, { ...call, method, path: `${this.#path}/${action}`, query, started: this.startedAt });
   }
 
   /**
@@ -145,10 +154,11 @@ export class Persona {
   ): Promise<Turn> {
     const [call, { idle_timeout_s, size = 8000, time_zone, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
+    const persona = this.since(this.startedAt ?? Date.now() / 1000);
     const query = { time_zone };
     const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, query, json });
     const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
-    return { conversation, context, dropped, reply: writer, ...(shed ? { shed } : {}) };
+    return { conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) };
   }
 
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
@@ -399,8 +409,8 @@ export class Persona {
 
   /**
    * Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
-   * With `user`, it is that user's own character, which nobody else sees. Throws Conflict if they were erased after the Unix time
-   * `started_at`. The other options are those of `completions.personas`.
+   * With `user`, it is that user's own character, which nobody else sees. `started_at` is that of `since`.
+   * The other options are those of `completions.personas`.
    */
   async setCharacter(
     options: Options<Omit<Schemas["NewCharacter"], "card"> & { card?: Uint8Array; user?: string; started_at?: number }>,
@@ -408,8 +418,7 @@ export class Persona {
     checkOwner(options);
     const [call, { card, user, started_at, ...fields }] = splitOptions(options);
     const encoded = card && btoa(Array.from(card, (byte) => String.fromCharCode(byte)).join(""));
-    const started_ms = started_at && Math.ceil(started_at * 1000);
-    await this.#character("PUT", user, { ...call, query: { started_ms }, json: { ...fields, card: encoded } });
+    await this.#character("PUT", user, { ...call, started: started_at ?? this.startedAt, json: { ...fields, card: encoded } });
   }
 
   /** What `setCharacter` has stored, with the texts of its card. */

@@ -28,13 +28,20 @@ export class Scene<Data = unknown> {
   constructor(
     private readonly transport: Transport,
     readonly name: string,
+    private readonly startedAt?: number,
   ) {
     this.#path = `/v1/scenes/${segment(name)}`;
   }
 
+  /** A handle for work that began at this Unix time in seconds. Its writes throw Conflict if a deletion or an erasure has overtaken it. */
+  since(started_at: number): Scene<Data> {
+    return new Scene(this.transport, this.name, started_at);
+  }
+
   #send<T>(call: Call): Promise<T> {
     const headers = { "Idempotency-Key": call.method === "GET" ? undefined : randomId() };
-    return this.transport.json({ ...call, path: this.#path + call.path, query: { ...call.query, wait: duration(call.wait_s) }, headers });
+    const query = { ...call.query, wait: duration(call.wait_s) };
+    return this.transport.json({ ...call, path: this.#path + call.path, query, headers, started: this.startedAt });
   }
 
   /** Give the players turns of at most `turn_s`, starting now with the first. An empty list ends turn-taking. */

@@ -47,13 +47,14 @@ export class CausalSession {
   }
 
   /** Retries reuse one idempotency key. If the call expects 404, a missing document gives null. */
-  async send<T>(collection: string, call: Call): Promise<T> {
+  async send<T>(collection: string, call: Call, onStarted?: (started: string | undefined) => void): Promise<T> {
     const sent = new Map(this.#seen.get(collection));
     const query = { ...call.query, session: this.#parts(collection).join(",") || undefined, wait: duration(call.wait_s) };
     const headers = { ...call.headers, "Idempotency-Key": call.method === "GET" ? undefined : randomId() };
     const response = await this.transport.request({ ...call, query, headers });
     const body = parse<{ error?: string; session?: string; writes_lost?: boolean; unreachable_cells?: string[] }>(response);
     if (response.status === 404 && body.error !== "document_not_found") throw failure(response);
+    onStarted?.(response.header("pilotfish-started") ?? undefined);
     if (body.writes_lost) console.warn(`pilotfish: writes that this session had seen in ${collection} were lost in a failover or restore`);
     if (body.unreachable_cells) console.warn(`pilotfish: the result lacks the group chats in cell ${body.unreachable_cells.join(", ")}`);
     if (body.session) {

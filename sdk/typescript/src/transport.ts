@@ -3,7 +3,6 @@
 import { type Query, duration, queryString, toBytes, toJson, toText } from "./encoding.js";
 import { errorOf, isFromAgent, isTransient, mayPass } from "./classify.js";
 import { AgentUnreachable, OutcomeUnknown, SidecarError, Unavailable } from "./errors.js";
-import { RecentReads } from "./recent_reads.js";
 import { Turns } from "./turns.js";
 
 const BACKOFF_S = 0.02;
@@ -40,6 +39,8 @@ export interface Call extends CallOptions {
   headers?: Record<string, string | undefined>;
   json?: unknown;
   body?: Uint8Array;
+  /** When the work behind a write began: a Unix time in seconds, which is sent as an age, or an agent's `Pilotfish-Started`. */
+  started?: number | string;
   /** Error statuses that are returned instead of thrown. */
   expect?: number[];
   /** Additional time for which the agent may hold the request. */
@@ -156,7 +157,6 @@ export function failure(response: HttpResponse): SidecarError {
 }
 
 export class Transport {
-  readonly documentReads = new RecentReads();
   readonly #closing = new AbortController();
   readonly #turns = new Turns(REQUESTS_MAX);
   readonly #largeTurns = new Turns(LARGE_REQUESTS_MAX);
@@ -200,6 +200,10 @@ export class Transport {
     const began = now();
     for (let pause = BACKOFF_S; ; pause = Math.min(pause * 2, BACKOFF_S_MAX)) {
       let wait = (0.25 + 0.75 * Math.random()) * pause;
+      if (call.started) {
+        const started = typeof call.started === "string" ? call.started : `${Math.max(Date.now() / 1000 - call.started, 0).toFixed(3)}s`;
+        call = { ...call, headers: { ...call.headers, "Pilotfish-Started": started } };
+      }
       const outcome = await this.#attemptInTurn(call, body, end, omitsTimeout);
       omitsTimeout = false;
       if (!(outcome instanceof SidecarError) && (outcome.status < 400 || call.expect?.includes(outcome.status))) return outcome;

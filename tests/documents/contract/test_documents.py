@@ -199,6 +199,7 @@ def test_empty_object_is_a_document(store, sidecar):
     assert [(one["id"], one["value"]) for one in sidecar.documents.export("eve").documents] == [("eve", {}), ("shared", {})]
     sidecar.documents.erase("eve")
     assert (cart.get(), tagged.get()) == (None, None)
+    sidecar.documents.readmit("eve")
     cart.put({})
     cart.delete()
     assert cart.get() is None

@@ -15,6 +15,7 @@ from msgspec.msgpack import Decoder
 
 from agent.documents.api.requests import path_name, sender_of, wait_time
 from agent.documents.interface.owners import Forwarder, Operation
+from agent.documents.interface.subjects import Start
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.scenes.api import API
 from agent.runtime.api import wire
@@ -77,7 +78,8 @@ class SceneRoutes:
             self._handlers[plan.route](call)  # it refuses the headers, which would not reach another cell
             return
         key = plan.sender.idempotency or secrets.token_urlsafe(12)
-        request = SceneRequest(plan.route.label, path_name(call), plan.parameters, key, call.body, plan.timeout_s, wait_time(call))
+        parameters = plan.parameters | Start.of(plan).parameters()
+        request = SceneRequest(plan.route.label, path_name(call), parameters, key, call.body, plan.timeout_s, wait_time(call))
         deadline = asyncio.get_running_loop().time() + request.timeout_s + request.wait_s
         try:
             response = await self._forwarder.call(partition_of(request.name), SCENE, request, deadline)

@@ -6,6 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from agent.documents.interface.routes import STARTED
+from agent.documents.interface.subjects import Start
 from agent.documents.keys import check_name
 from agent.roleplay.chat import rules
 from agent.roleplay.chat.characters.model import (
@@ -63,9 +64,8 @@ async def _put(routes: RouteCaller, call: Call, new: NewCharacter) -> FoundChara
     user = _user_of(call)
     card = await asyncio.to_thread(_read_card, new.card) if new.card else None
     character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room, persona_of(calls.persona, user))
-    started_ms = call.plan.number(STARTED.name, 0)
-    fence = {STARTED.name: str(started_ms)} if user and started_ms else {}
-    await calls.call("documents.put", character, name=document_of(calls.persona, user), **fence)
+    calls.shared_parameters |= Start.of(call.plan).parameters()
+    await calls.call("documents.put", character, name=document_of(calls.persona, user))
     return FoundCharacter(character)
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -18,20 +18,19 @@ from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
-from agent.documents.keys import DocumentKey, check_name
+from agent.documents.interface.subjects import Fence
+from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations import forgetting, history, importing, recency, redaction, repeated_imports
 from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
-from agent.roleplay.chat.conversations.deletion_fence import edit_unless_deleted, is_from_user
 from agent.roleplay.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.roleplay.chat.conversations.pruning import Pruner
-from agent.roleplay.chat.handlers.writes import ConversationWrite, Guard, MessageAddition
+from agent.roleplay.chat.handlers.writes import ConversationWrite, Guard, MessageAddition, own_writer
 from agent.roleplay.chat.indexes import message_index
 from agent.roleplay.chat.indexes.message_cache import MessageCache
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, model
-from agent.roleplay.chat.personas.erasure_fence import ErasureFence
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import check_owner, new_id, optional_user, persona_name, required_id
@@ -221,10 +220,10 @@ class ConversationApi:
         served = await self._changes.poll(key, after, limit, wait_time(call), at_level)
         return {**served.value.response(), **envelope(served, requests.requirement(call, key))}
 
-    async def commit(self, call: Call, write: ConversationWrite) -> Response:
+    async def commit(self, call: Call, write: ConversationWrite, guard: Guard | None = None) -> Response:
         """Commit the write and start its pruning. A deletion waits for that."""
         key = write.key
-        written = await self._requests.commit(call, key, write.write())
+        written = await self._requests.commit(call, key, write.write().guarded_by(guard))
         if not write.needs_pruning:
             return written
         pruning = self._pruner.start(key)
@@ -233,10 +232,29 @@ class ConversationApi:
         await asyncio.wait([pruning], timeout=call.plan.timeout_s / 2)  # a very long branch goes on in the background
         return {**written, "session": await self._current_session(call, key)}
 
-    def _fence(self, call: Call, key: DocumentKey, user: str, author: str = "") -> ErasureFence:
-        """The fence for the conversation's owner and `user`. A user's own message is never refused."""
-        owner = user_in(ids.conversation_name(key))
-        return ErasureFence(self._requests, call, {user, owner} - {author}, key, owner)
+    async def commit_unless_late(
+        self,
+        call: Call,
+        write: ConversationWrite,
+        users: Collection[str],
+        writers: Collection[str] = (),
+        *,
+        applies: Callable[[Replica], bool] = lambda replica: True,
+    ) -> Response:
+        """Commit a write about these users. `writers` are those whose own messages it stores.
+
+        The write's own guards run first, and may change both collections. It is checked only if `applies` then holds.
+        """
+        key = write.key
+        fence = Fence.of(self._requests, call.plan, writers)
+        owners = user_in(ids.conversation_name(key)), persona_subject(persona_name(call))
+
+        def check(replica: Replica) -> None:
+            if applies(replica):
+                fence.start.check_document(key, replica, "conversation_deleted")
+                fence.check({*users, *writers, *owners}, replica)
+
+        return await fence.run(partial(self.commit, call, write, check), self._requests.deadline(call))
 
     async def _current_session(self, call: Call, key: DocumentKey) -> str:
         """A session token that covers the conversation as it is now."""
@@ -250,14 +268,11 @@ class ConversationApi:
         persona = persona_name(call)
         check_owner(new.conversation, new.user or new.author)
         addition = MessageAddition(key, persona, new.id or new_id(call), new, self._keep)
-        has_cause = new.reply_to is not None or new.alternative_to is not None  # a deletion has removed that too
-        edit = addition.edit if has_cause or is_from_user(new, persona) else partial(edit_unless_deleted, addition.edit)
-        fence = self._fence(call, key, new.user or "", new.author)
-        message = ConversationWrite(key, edit, addition.subject, addition.selection, [fence.check, addition.find_path])
-        commit = partial(fence.run, partial(self._requests.commit, call, key, message.write()))
+        message = ConversationWrite(key, addition.edit, addition.subject, addition.selection, [addition.find_path])
+        writer = "" if new.streaming else own_writer(new, persona, new.user)
+        commit = partial(self.commit_unless_late, call, message, [new.user or ""], [writer])
+        has_cause = new.reply_to is not None or new.alternative_to is not None
         written = await (self._write_after_cause(call, key, commit) if has_cause else commit())
-        if message.needs_pruning:
-            self._pruner.start(key)
         if new.streaming:
             await self._replies.expect_tokens(addition.reply_key)
         return {**addition.response, **written}
@@ -271,10 +286,18 @@ class ConversationApi:
             check_owner(call.plan.text("conversation"), subject)
         imported = 0
         wanted = batch
+        users: set[str] = set()
+        writers: set[str] = set()
 
         def leave_out_deleted(replica: Replica) -> None:
+            """An erased user's old messages must not pass for their return."""
             nonlocal wanted
-            wanted = repeated_imports.without_deleted(replica, key, batch)
+            is_restore = call.plan.flag("restore")
+            wanted = batch if is_restore else repeated_imports.without_deleted(replica, key, batch)
+            users.update(message.user or batch.user or "" for message in wanted.messages)
+            writers.update(own_writer(message, persona, message.user or batch.user) for message in wanted.messages)
+            if is_restore:  # the caller has asked for their data, which may start with a greeting
+                writers.update(users)
 
         def edit(editor: Editor) -> None:
             nonlocal imported
@@ -282,13 +305,8 @@ class ConversationApi:
 
         keys = [name for message in batch.messages for name in (message.id, message.reply_to, message.alternative_to)]
         selection = Selection().add(MESSAGES, keys=keys, newest=1)
-        user = batch.user or ""
-        guards = [] if call.plan.flag("restore") else [leave_out_deleted]
-        is_personas = all(message.author == persona for message in batch.messages)
-        if is_personas and any(message.reply_to for message in batch.messages[:1]):  # an adapter's reply, unlike a greeting
-            written = await self._write_fenced(call, key, edit, user, selection, guards, author=persona)
-        else:
-            written = await self.commit(call, ConversationWrite(key, edit, user, selection, guards))
+        write = ConversationWrite(key, edit, batch.user or "", selection, [leave_out_deleted])
+        written = await self.commit_unless_late(call, write, users, writers, applies=lambda _: bool(wanted.messages or wanted.metadata))
         return {"imported": imported, **written}
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
@@ -360,31 +378,15 @@ class ConversationApi:
     async def describe(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
         check_owner(call.plan.text("conversation"), change.user or "")
-        edit = partial(edit_unless_deleted, partial(conversation.describe, edit=change))
-        return await self._write_fenced(call, self._key(call), edit, change.user or "", Selection())
+        user = change.user or ""
+        write = ConversationWrite(self._key(call), partial(conversation.describe, edit=change), user, Selection())
+        return await self.commit_unless_late(call, write, [user])
 
     async def patch_metadata(self, call: Call) -> Response:
         change = call.read_body(_CONVERSATION_EDIT)
-        key = self._key(call)
         user = change.user or ""
-        edit = partial(conversation.patch_metadata, edit=change)
-        if user_in(ids.conversation_name(key)):  # an erased one is not found
-            return await self.commit(call, ConversationWrite(key, edit, user, Selection()))
-        return await self._write_fenced(call, key, edit, user, Selection())
-
-    async def _write_fenced(
-        self,
-        call: Call,
-        key: DocumentKey,
-        edit: Callable[[Editor], object],
-        user: str,
-        selection: Selection,
-        guards: Sequence[Guard] = (),
-        *,
-        author: str = "",
-    ) -> Response:
-        fence = self._fence(call, key, user, author)
-        return await fence.run(partial(self.commit, call, ConversationWrite(key, edit, user, selection, [fence.check, *guards])))
+        write = ConversationWrite(self._key(call), partial(conversation.patch_metadata, edit=change), user, Selection())
+        return await self.commit_unless_late(call, write, [user], applies=lambda replica: replica.load(write.key).exists)  # or not found
 
     async def delete(self, call: Call) -> Response:
         return await self._requests.write(call, self._key(call), Editor.delete)

@@ -14,13 +14,12 @@ from agent.documents.crdt.render import Renderer
 from agent.documents.interface.jobs import Write
 from agent.documents.interface.routes import Response, envelope, write_of
 from agent.documents.interface.service import Versioned
-from agent.documents.interface.subjects import token_user
-from agent.documents.keys import DocumentKey, check_name
+from agent.documents.interface.subjects import Fence, token_user
+from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.roleplay.chat.indexes import memory_model
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories, key_for_user
 from agent.roleplay.chat.personas import ids, model
-from agent.roleplay.chat.personas.erasure_fence import ErasureFence
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.relationships import Relationships
 from agent.roleplay.chat.personas.request_names import new_id, persona_name, required_id
@@ -79,14 +78,16 @@ class PersonaApi:
         memory_id = new.id or new_id(call)
         memory = memory_model.Memory(memory_id, new.content, new.importance, time.time(), new.user, metadata=_checked(new.metadata))
         vector = memory_model.pack(new.embedding)
-        fence = ErasureFence(self._requests, call, [new.user or ""])
-        write = write_of(call, Editor.delete, new.user or "").guarded_by(fence.check)
         is_new = new.id is None
         persona = persona_name(call)
+        fence = Fence.of(self._requests, call.plan)
+        write = write_of(call, Editor.delete, new.user or "").guarded_by(partial(fence.check, [new.user or "", persona_subject(persona)]))
         if not is_new:  # it replaces what was written in between
-            write = await self._requests.prepare_retry(call, _memory_key(persona, memory_id, new.user), required, write)
+            stored_key = _memory_key(persona, memory_id, new.user)
+            write = write.guarded_by(partial(fence.start.check_document, stored_key)) if new.user or is_lore else write
+            write = await self._requests.prepare_retry(call, stored_key, required, write)
         remember = partial(self._memories.remember, persona, memory, vector, write, required.deadline, is_new=is_new, is_lore=is_lore)
-        served = await fence.run(partial(self._consistency.write, key, required, remember))
+        served = await fence.run(partial(self._consistency.write, key, required, remember), required.deadline)
         return {"id": memory.id, **envelope(served, required)}
 
     async def forget(self, call: Call) -> Response:
@@ -177,6 +178,7 @@ class PersonaApi:
         persona = self._key(call).id
         user = check_name("subject", change.user)
         key = ids.relationship_key(persona, user)
-        fence = ErasureFence(self._requests, call, [user])
-        write = Write(partial(_adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes), user, guard=fence.check)
-        return await fence.run(partial(self._requests.commit, call, key, write))
+        fence = Fence.of(self._requests, call.plan)
+        edit = partial(_adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes)
+        write = Write(edit, user, guard=partial(fence.check, [user, persona_subject(persona)]))
+        return await fence.run(partial(self._requests.commit, call, key, write), self._requests.deadline(call))

@@ -17,6 +17,19 @@ from agent.roleplay.chat.replies.live import ReplyKey
 Guard = Callable[[Replica], None]
 
 
+def own_writer(message: model.NewMessage | model.ImportedMessage, persona: str, user: str | None) -> str:
+    """The user who has written a new message, or an empty string if it is a character's.
+
+    Without a role in its payload, a message is its user's unless the persona is its author, or it answers another.
+    """
+    if message.payload is not None and "role" in message.payload:
+        is_own = message.payload["role"] == "user"
+    else:
+        is_answer = message.reply_to is not None and user is not None
+        is_own = message.author == user or not (is_answer or message.author.casefold() == persona.casefold())
+    return (user or message.author) if is_own and message.alternative_to is None else ""
+
+
 class MessageAddition:
     """Appends a message or an alternative to a conversation, and drops the oldest messages beyond `keep`."""
 

@@ -12,6 +12,7 @@ from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.partial import Selection
 from agent.documents.interface.routes import CONSISTENCY, Response
 from agent.documents.interface.service import NotOwnerError
+from agent.documents.interface.subjects import Start
 from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.admission import Admission, Shed
 from agent.roleplay.chat.conversations import conversation_model as conversation
@@ -63,7 +64,8 @@ class _OwnerCalls(PersonaCalls):
     ) -> None:
         plan = call.plan
         super().__init__(routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s, plan.sender.idempotency)
-        self._shared_parameters |= {name: value for name, value in plan.parameters.items() if name in _CONSISTENCY_NAMES}
+        self.shared_parameters |= {name: value for name, value in plan.parameters.items() if name in _CONSISTENCY_NAMES}
+        self.shared_parameters |= Start.of(plan).parameters()
         self.time_zone = time_zones.checked("time_zone", plan.text("time_zone"))
         self.is_urgent = True
         """False while other turns wait, which gain more from a shared commit."""
@@ -113,7 +115,7 @@ class _OwnerCalls(PersonaCalls):
         return list(map(read_message, values))
 
     async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
-        """In one change. It needs no erasure fence, which never refuses a user's own message."""
+        """In one change."""
         reply_id = reply.id
         assert reply_id is not None
         keep = self._requests.config.messages_max
@@ -132,7 +134,7 @@ class _OwnerCalls(PersonaCalls):
         selection = Selection().add(conversation.MESSAGES, keys=names, newest=1, oldest=oldest)
         write = ConversationWrite(key, edit, batch.user or "", selection)
         write.is_urgent = self.is_urgent
-        envelope = await self._conversations.commit(self._call, write)
+        envelope = await self._conversations.commit_unless_late(self._call, write, users=(), writers=[reply.user or ""])
         self.written.update(envelope)
         await self._replies.expect_tokens(ReplyKey(key, reply.alternative_to or reply_id, reply_id))
 

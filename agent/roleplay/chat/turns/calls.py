@@ -51,7 +51,7 @@ class PersonaCalls:
         """By conversation, the traces of those that `history` has found without any message left."""
         self.has_token = bool(token)
         self._routes = routes
-        self._shared_parameters = {TOKEN_PARAMETER: token} if token else {}
+        self.shared_parameters = {TOKEN_PARAMETER: token} if token else {}
 
     def without_token(self) -> PersonaCalls:
         """For the persona's reply, which the user's token may not write. Opening it has checked the token, and an erasure deletes it."""
@@ -66,7 +66,7 @@ class PersonaCalls:
 
     async def call(self, handler: str, body: object = None, *, name: str = "", **parameters: str) -> bytes:
         """`name` replaces the persona's in the route's path."""
-        encoded = {key: value.encode() for key, value in parameters.items()} | self._shared_parameters
+        encoded = {key: value.encode() for key, value in parameters.items()} | self.shared_parameters
         payload = b"" if body is None else encode(body)
         return await self._routes(handler, name or self.persona, encoded, payload, self.timeout_s)
 

@@ -65,6 +65,7 @@ def test_a_document_that_was_read_before_an_erasure_is_not_saved_again(applicati
         await assert.rejects(job.patch(value), { code: "user_erased" });
         await assert.rejects(sidecar.documents.document("profiles", "bea").put(value), { code: "user_erased" });
         assert.equal(await profile.get(), null);
+        await sidecar.documents.readmit("bea");
         await profile.put({ back: true });
         await sidecar.close();
     """

@@ -283,6 +283,7 @@ def test_a_page_that_erases_its_user_sees_the_deletion_and_the_status(applicatio
         const last = next();
         await renewal;
         seen.push((await page.documents.erasure(user)).complete);
+        await sidecar.documents.readmit(user);
         await note.put({{ a: 2 }});
         seen.push(await {'Promise.race([last, "waiting"])' if "waiting" in outcome else "last"});
         console.log(JSON.stringify(seen));

@@ -160,9 +160,9 @@ class Scenario:
 
     # -- late writes and namesakes
 
-    def write_late(self, name, user, chat, *kinds):
+    def write_late(self, name, user, chat, *kinds, started_at=None):
         """End a turn that has outlasted a deletion. The model ignores these writes, so the checks find any that was stored."""
-        persona = self.deployment.clients[name].persona(PERSONA)
+        persona = self.deployment.clients[name].persona(PERSONA).since(started_at)
         text = f"secret{len(self.model.history)}000000x"
         writes = {
             "reply": lambda: persona.add_message(chat, PERSONA, text, user=user),
@@ -183,10 +183,11 @@ class Scenario:
     def delete_chat_in_mid_turn(self, name):
         user = self.random.choice(USERS[:-1])
         chat = f"{user}/brief{len(self.model.history)}"
+        started_at = time.time()
         self.write(name, user, chat)
         self.request(name, lambda client: client.persona(PERSONA).delete_conversation(chat))
         self.model.record(name, "delete", user, chat, self.model.history[-1].text)
-        self.write_late(name, user, chat, "reply", "title")
+        self.write_late(name, user, chat, "reply", "title", started_at=started_at)
         if self.random.random() < 0.5:
             self.write(name, user, chat)
 

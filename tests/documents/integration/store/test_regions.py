@@ -252,6 +252,7 @@ def test_erasure_reaches_every_disk(regions):
     regions.cut()
     assert ap.documents.erase("zoe", wait_s=0).pending == ["eu/eu", "us/us"]
     us.persona("bard").add_message("inn", "zoe", "zoe-secret-concurrent")
+    ap.documents.readmit("zoe")
     ap.documents.document("public", "zoe").update(Update().set("registered", "again"))
     regions.heal()
     assert ap.documents.erasure("zoe", wait_s=30).confirmed == ["ap/ap", "eu/eu", "us/us"]

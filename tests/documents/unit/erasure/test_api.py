@@ -129,15 +129,20 @@ def test_a_former_owner_does_not_answer_from_memory(replaced_agent, send):
         send(replaced_agent, "ann?timeout=100ms")
 
 
-def test_a_subjects_latest_write_is_found_to_the_millisecond(agent, node):
+def test_data_that_follows_an_erasure_shows_a_return_that_no_record_has(agent, node):
+    """As after a return under an earlier release."""
     put(node, TAVERN, "ann", text="hello")
+    erased_at = node.world.now
 
-    def has_written(since):
-        query = api.WrittenQuery("chats", "ann", since, [HOME])
+    def has_returned():
+        query = api.WrittenQuery("chats", "ann", erased_at, [HOME])
         return agent.run(agent.owners.call(HOME, api.HAS_WRITTEN, query, agent.loop.time()))
 
-    assert has_written(node.world.now)
-    assert not has_written(node.world.now + 0.002)
+    assert not has_returned()
+    agent.erase("ann")
+    assert not has_returned()
+    put(node, TAVERN, "ann", text="again")
+    assert has_returned()
 
 
 # -- erasure

@@ -60,10 +60,10 @@ def test_a_request_concerns_the_stores_that_it_lists_or_that_existed():
 
 
 def test_a_subject_that_was_never_erased_has_no_record(record):
-    assert record.state("a") == (0.0, 0.0, frozenset(), False)
+    assert record.state("a") == (0.0, 0.0, frozenset(), False, False)
     assert record.unconfirmed("a") is None
     record.request("a")
-    assert record.state("a", subject="bob") == (0.0, 0.0, frozenset(), False)
+    assert record.state("a", subject="bob") == (0.0, 0.0, frozenset(), False, False)
 
 
 def test_the_state_has_the_latest_request_and_the_replicas_without_an_acknowledgement(record):

@@ -183,6 +183,7 @@ def test_a_late_reply_is_refused_and_a_greeting_starts_the_chat_again(address, c
             with pytest.raises(Conflict, match=code):
                 await agents.Runner.run(agents.Agent("Mira", model=model), "I live on Elm Street", hooks=RemovesChat(), **options)
             assert await mira.history(chat) == []
+            await sidecar.documents.readmit(user)
             await PilotfishSession(mira, chat, user=user).add_items([GREETING])
             await agents.Runner.run(agents.Agent("Mira", model=model), "I am back", **options)
             return [message.content for message in await mira.history(chat) if message.content]

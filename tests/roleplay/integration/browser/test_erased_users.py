@@ -132,6 +132,7 @@ def test_a_client_between_two_requests_gets_the_deletions_but_no_new_data(agent,
     _, last = get(agent, token, watch + cursor)
     assert [(document["id"], document["value"]) for document in last["documents"]] == [(f"{user}/day", None)]
     assert outcome(*get(agent, token, watch + last["cursor"])) == REVOKED
+    backend.documents.readmit(user)
     note.put({"a": 2})
     assert outcome(*get(agent, token, watch + cursor)) == REVOKED
 
@@ -165,6 +166,7 @@ def test_the_python_sdk_delivers_the_deletion_and_then_raises(agent, backend, us
         assert next(watch).value == {"a": 1}
         assert page.documents.erase(user).complete
         assert next(watch).value is None
+        backend.documents.readmit(user)
         backend.documents.document("notes", user).put({"a": 2})
         with pytest.raises(AccessDenied) as raised:
             next(watch)

@@ -85,6 +85,11 @@ def late_writes(mira):
     reply = {"id": "r", "author": "mira", "time": time.time(), "content": "Elm Street", "reply_to": "bob/hello"}
     return [
         lambda: mira.add_message("ann/1", "mira", "Elm Street, noted"),
+        lambda: mira.add_message("ann/new", "Mira", "We miss you", user="ann"),
+        lambda: mira.add_message("tavern", "Bard", "She has left", user="ann", reply_to="bob/hello"),
+        lambda: mira.add_message("tavern", "Bard", payload={"role": "assistant", "content": "She has left"}, user="ann"),
+        lambda: mira.import_messages("tavern", [{**reply, "id": "s", "reply_to": None, "user": "ann"}]),
+        lambda: mira.set_character(prompt="Knows Elm Street", user="ann"),
         lambda: mira.add_message("tavern", "mira", "Ann lives on Elm Street", user="ann"),
         lambda: mira.import_messages("tavern", [reply], user="ann"),
         lambda: mira.set_conversation_metadata("ann/1", {"title": "Elm Street"}),
@@ -106,10 +111,9 @@ def test_a_turn_cannot_store_an_erased_user_again_until_they_return(tmp_path):
     returns = [
         lambda: mira.add_message("ann/1", "ann", "I am back"),
         lambda: mira.add_message("tavern", "ann", "I am back"),
-        lambda: mira.add_message("ann/new", "mira", "Welcome", user="ann"),
-        lambda: mira.import_messages(
-            "ann/1", [{"id": "greeting", "author": "mira", "time": time.time(), "content": "Welcome"}], user="ann"
-        ),
+        lambda: mira.add_message("cellar", "Ann Smith", "I am back", user="ann"),
+        lambda: mira.add_message("tavern", "Ann", payload={"role": "user", "content": "I am back"}, user="ann", reply_to="bob/hello"),
+        lambda: sidecar.documents.readmit("ann"),
     ]
     with running(tmp_path) as sidecar:
         for come_back in returns:
@@ -137,6 +141,7 @@ def test_late_write_reopens_an_erasure_and_a_repeat_removes_it_after_a_restart(t
         mira = sidecar.persona("mira")
         fill(mira, "ann/1", 600)
         assert sidecar.documents.erase("ann", wait_s=20).complete
+        sidecar.documents.readmit("ann")
         sidecar.documents.document("notes", "ann").put({"street": "Elm"})
         erasure = sidecar.documents.erasure("ann")
         assert (erasure.complete, erasure.written_again, erasure.pending) == (False, True, [])
@@ -161,29 +166,24 @@ def test_a_personas_messages_do_not_pass_for_the_return_of_its_namesake(tmp_path
 
 
 @pytest.mark.parametrize(("chat", "length"), [("ann/1", 1), ("tavern", 1), ("ann/long", 300)])
-def test_only_a_user_or_an_import_starts_a_deleted_chat_again(tmp_path, chat, length):
-    late = [
-        lambda: mira.add_message(chat, "mira", "Elm Street, noted"),
-        lambda: mira.add_message(chat, "mira", "Elm Street, noted", user="ann"),
-        lambda: mira.add_message(chat, "narrator", "Ann walks to Elm Street", user="ann"),
-        lambda: mira.set_conversation_metadata(chat, {"title": "Elm Street"}, user="ann"),
+def test_a_deleted_chat_refuses_earlier_work_even_after_it_has_started_again(tmp_path, chat, length):
+    writes = [
+        lambda mira: mira.add_message(chat, "mira", "Elm Street, noted"),
+        lambda mira: mira.add_message(chat, "narrator", "Ann walks to Elm Street", user="ann"),
+        lambda mira: mira.import_messages(chat, [{"id": "old", "author": "ann", "time": time.time(), "content": "Elm Street"}]),
+        lambda mira: mira.set_conversation_metadata(chat, {"title": "Elm Street"}, user="ann"),
     ]
-    greeting = {"id": "greeting", "author": "mira", "time": time.time(), "content": "Welcome"}
     with running(tmp_path) as sidecar:
         mira = sidecar.persona("mira")
-        mira.add_message("bob/1", "bob", "Hello")
-        for start_again in (
-            lambda: mira.add_message(chat, "ann", "Hello again"),
-            lambda: mira.import_messages(chat, [greeting], restore=True),
-        ):
+        for start_again in writes:
+            job = mira.since(time.time() - 1)
             fill(mira, chat, length)
             mira.delete_conversation(chat)
-            for write in late:
-                with pytest.raises(Conflict, match="conversation_deleted"):
-                    write()
-            assert (mira.history(chat), list(sidecar.conversations("ann"))) == ([], [])
-            mira.add_message("bob/1", "mira", "Welcome")
-            start_again()
-            for write in late:
-                write()
-            assert len(mira.history(chat)) == 4
+            for attempt in ("deleted", "started again"):
+                for write in writes:
+                    with pytest.raises(Conflict, match="conversation_deleted"):
+                        write(job)
+                if attempt == "deleted":
+                    assert (mira.history(chat), list(sidecar.conversations("ann"))) == ([], [])
+                start_again(mira.since(time.time()))
+            job.add_message("bob/1", "mira", "Welcome")

@@ -1,12 +1,16 @@
-"""Work that began before an erasure cannot store its user again, in documents, scenes or LangGraph items. A user who returns can write."""
+"""Work that began before an erasure or a deletion cannot undo it, in documents, scenes or LangGraph items. A user who returns can write."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
+import httpx
 import pytest
-from langgraph.func import entrypoint
+from langgraph.func import entrypoint, task
 from langgraph.store.base import BaseStore
 
-from pilotfish import Conflict, Update
+from agent.documents.stored_names import REVOKED_API_KEYS
+from pilotfish import Conflict, NotFound, Update
 from pilotfish.adapters.langgraph import PilotfishStore
 from tests.across.compat.builds import group_configs
 from tests.harness.access import sdk
@@ -26,10 +30,16 @@ READS = {
 
 
 @pytest.fixture(scope="module")
-def sidecar(tmp_path_factory):
+def agent(tmp_path_factory):
     folder = tmp_path_factory.mktemp("data")
     (config,) = group_configs(folder, 1)
-    with AgentProcess(config | {"documents": {"data": str(folder / "documents")}}) as agent, sdk(agent) as client:
+    with AgentProcess(config | {"documents": {"data": str(folder / "documents")}}) as process:
+        yield process
+
+
+@pytest.fixture(scope="module")
+def sidecar(agent):
+    with sdk(agent) as client:
         yield client
 
 
@@ -53,6 +63,9 @@ def test_a_document_that_was_read_before_the_erasure_is_not_saved_again(sidecar,
         WRITES[method](document, **options)
     WRITES[method](other)
     assert sidecar.documents.erasure(user).complete
+    sidecar.documents.readmit(user)
+    with refused():
+        WRITES[method](document, **options)
     assert document.get() is None
     WRITES[method](document, **options)
     assert sidecar.documents.erasure(user).written_again
@@ -83,6 +96,7 @@ def test_a_read_in_a_region_that_the_erasure_has_not_reached_counts_as_earlier(t
         stale = profile.get().value
         regions.heal()
         wait_until(lambda: eu.documents.erasure("lee").complete, "the erasure")
+        eu.documents.readmit("lee")
         with refused():
             profile.put(stale)
         assert profile.get() is None
@@ -90,7 +104,7 @@ def test_a_read_in_a_region_that_the_erasure_has_not_reached_counts_as_earlier(t
 
 
 @pytest.mark.parametrize("read", READS)
-def test_a_new_handle_follows_the_clients_last_read(sidecar, read):
+def test_a_new_handle_writes_only_once_the_user_is_back(sidecar, read):
     def save():
         sidecar.documents.new_session().document("saves", "joy").put({"street": "Elm"})
 
@@ -100,12 +114,16 @@ def test_a_new_handle_follows_the_clients_last_read(sidecar, read):
     with refused():
         save()
     assert sidecar.documents.document("saves", "joy").get() is None
+    with refused():
+        save()
+    sidecar.documents.readmit("joy")
     save()
 
 
 def test_a_job_that_names_its_start_is_refused_even_after_a_read(sidecar):
-    document = sidecar.documents.document("facts", "eve", started_at=time.time())
+    document = sidecar.documents.document("facts", "eve", started_at=time.time() - 1)
     erase(sidecar, "eve")
+    sidecar.documents.readmit("eve")
     assert document.get() is None
     with refused():
         document.put({"street": "Elm"})
@@ -129,12 +147,13 @@ def test_a_graph_that_runs_during_the_erasure_stores_nothing(sidecar, user, layo
     with refused():
         extract.invoke(True)
     assert sidecar.documents.erasure(user).complete
+    sidecar.documents.readmit(user)
     extract.invoke(False)
     assert len(sidecar.documents.export(user).documents) == 1
 
 
-@pytest.mark.parametrize("come_back", [lambda scene: scene.post("hana", "I am back"), lambda scene: scene.set_turns([])])
-def test_a_narrators_late_event_does_not_reopen_an_erased_scene(sidecar, come_back):
+@pytest.mark.parametrize("posts", [True, False])
+def test_a_narrators_late_event_does_not_reopen_an_erased_scene(sidecar, posts):
     scene, shared = sidecar.scene("hana/quest"), sidecar.scene("ambush")
     scene.post("hana", "I live on Elm Street")
     shared.post("hana", "Hello")
@@ -143,12 +162,88 @@ def test_a_narrators_late_event_does_not_reopen_an_erased_scene(sidecar, come_ba
         scene.post("narrator", "You walk home to Elm Street")
     shared.post("narrator", "A twig snaps")
     assert sidecar.documents.erasure("hana").complete
-    come_back(scene)
+    if posts:
+        scene.post("hana", "I am back")
+    else:
+        sidecar.documents.readmit("hana")
     scene.post("narrator", "Welcome back")
     assert scene.history()[-1].data == "Welcome back"
 
 
-def test_a_new_scene_of_an_erased_user_can_start_with_the_narrator(sidecar):
-    sidecar.scene("ida/first").post("ida", "Hello")
-    erase(sidecar, "ida")
-    assert sidecar.scene("ida/second").post("narrator", "Welcome").sequence == 1
+def test_a_deleted_scene_refuses_an_earlier_job_and_starts_again_at_once(sidecar):
+    scene = sidecar.scene("ida/first")
+    job = scene.since(time.time() - 1)
+    job.post("narrator", "Welcome")
+    scene.delete()
+    assert scene.since(time.time()).post("narrator", "Welcome again").sequence == 1
+    with pytest.raises(Conflict, match="deleted"):
+        job.post("narrator", "Elm Street")
+
+
+def test_a_handle_writes_after_its_own_deletion_and_after_an_expiry(sidecar):
+    document = sidecar.documents.document("drafts", "kay")
+    document.put({"text": "Dear"})
+    assert document.get()
+    document.delete()
+    document.put({"text": "Hello"}, ttl_s=1)
+    assert document.get()
+    wait_until(lambda: sidecar.documents.document("drafts", "kay").get() is None, "the expiry")
+    document.put({"text": "Hi"})
+    document.put({"text": "Hi again"})
+    assert document.get().value == {"text": "Hi again"}
+
+
+def test_started_ms_is_not_compared_with_deletions(agent, sidecar):
+    """Earlier SDKs send the time of their last read, even after they have deleted the document themselves."""
+    sidecar.documents.document("drafts", "lou").delete()
+    url = f"http://{agent.addresses['api'][0]}/v1/documents/drafts/lou"
+    assert httpx.put(url, json={"text": "New"}, params={"started_ms": 1}).status_code == 200
+    assert httpx.put(url, json={"text": "Old"}, headers={"Pilotfish-Started": "1"}).json()["error"] == "deleted"
+
+
+@pytest.mark.parametrize("started", ["", "-1", "soon", "1e400s", "9" * 30, "-5s"])
+def test_a_malformed_start_is_refused(agent, started):
+    response = httpx.put(f"http://{agent.addresses['api'][0]}/v1/documents/drafts/max", json={}, headers={"Pilotfish-Started": started})
+    assert (response.status_code, "Pilotfish-Started" in response.text) == (400, True)
+
+
+def test_a_title_in_a_turn_cannot_restart_its_chat_although_another_thread_can(sidecar):
+    mira = sidecar.persona("mira")
+    with suppress(NotFound), mira.turn("ned", "I live on Elm Street", conversation="ned/inn"), ThreadPoolExecutor() as elsewhere:
+        assert len(mira.history("ned/inn")) == 2
+        elsewhere.submit(mira.delete_conversation, "ned/inn").result()
+        elsewhere.submit(mira.set_conversation_metadata, "ned/inn", {"title": "New"}, user="ned").result()
+        with pytest.raises(Conflict, match="conversation_deleted"):
+            mira.set_conversation_metadata("ned/inn", {"title": "Elm Street"}, user="ned")
+    mira.add_message("ned/inn", "mira", "Welcome")
+    assert [one.metadata for one in sidecar.conversations("ned")] == [{"title": "New"}]
+
+
+def test_a_graph_cannot_restore_an_item_that_was_deleted_during_its_run(sidecar):
+    store = PilotfishStore(sidecar, user_at=0)
+
+    @task
+    def save(value):
+        store.put(("ola",), "home", value)
+
+    @entrypoint(store=store)
+    def revise(is_deleted_elsewhere: bool):
+        value = store.get(("ola",), "home").value
+        store.put(("ola",), "draft", value)
+        (PilotfishStore(sidecar, user_at=0) if is_deleted_elsewhere else store).delete(("ola",), "home")
+        save(value).result()
+
+    store.put(("ola",), "home", {"street": "Elm"})
+    revise.invoke(False)
+    with pytest.raises(Conflict, match="deleted"):
+        revise.invoke(True)
+    assert store.get(("ola",), "home") is None
+    store.put(("ola",), "home", {"street": "Oak"})
+    revise.invoke(False)
+
+
+def test_revoking_an_erased_users_keys_works_and_is_no_return(sidecar):
+    erase(sidecar, "pia")
+    sidecar.documents.document(REVOKED_API_KEYS, "pia").put({"revoked_at": time.time()})
+    with refused():
+        sidecar.persona("mira").remember("Lives on Elm Street", user="pia")

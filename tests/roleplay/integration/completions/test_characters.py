@@ -88,6 +88,9 @@ def test_a_late_character_does_not_bring_an_erased_user_back(sidecar):
     assert refusal.value.code == "user_erased"
     assert rex.character(user="eve") is None
     assert sidecar.documents.erasure("eve").complete
+    with pytest.raises(Conflict, match="user_erased"):
+        rex.set_character(prompt="Late, without a start", user="eve")
+    sidecar.documents.readmit("eve")
     rex.set_character(prompt="Returned", user="eve", started_at=time.time())
     assert rex.character(user="eve")["prompt"] == "Returned"
 

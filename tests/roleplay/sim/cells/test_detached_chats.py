@@ -9,7 +9,6 @@ from msgspec import json
 from agent.roleplay.cells.directory import census, placements
 from agent.roleplay.cells.moves import recovery
 from agent.roleplay.cells.ownership.admission import Admission
-from agent.roleplay.chat.personas import erasure_fence
 from tests.roleplay.sim.cells.test_forgetting import pass_history
 from tests.roleplay.sim.cells.test_ownership import counts, place, private_names, try_to_say
 from tests.roleplay.sim.cells.world import about
@@ -98,11 +97,11 @@ def test_listings_searches_and_exports_find_it_once(world, us):
 
 
 @pytest.mark.parametrize("subject", ["ann", "chats"])
-@patch.object(erasure_fence, "FENCE_S", 0.0)  # she writes after the fence has ended
 def test_erasure_of_the_owner_or_the_prefix_reaches_it(world, us, subject):
     us.say("chats/1", "secret")
     us.request("DELETE", f"subjects/{subject}")
     assert world.holders("secret") == set()
+    us.request("POST", f"subjects/{subject}/return")
     us.say("chats/1", "again")
     assert world.holders("again") == {"ap"}
 

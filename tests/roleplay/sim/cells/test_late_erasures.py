@@ -1,5 +1,7 @@
 """Data reaches a cell before the request of an erasure that its former cell has carried out."""
 
+import time
+
 import pytest
 
 from agent.documents.api.subjects import SubjectQuery
@@ -18,8 +20,8 @@ def erase_without(agent, absent, subject):
     agent.request("DELETE", f"subjects/{subject.replace('/', '%2F')}", user_only="false")
     world.cut_off.clear()
     world.sleep(0.01)
-    time = agent.erased_at(subject)
-    query = SubjectQuery(list(range(PARTITIONS)), subject, "key", since=time, time=time)
+    erased_at = agent.erased_at(subject)
+    query = SubjectQuery(list(range(PARTITIONS)), subject, "key", since=erased_at, time=erased_at)
     return lambda: world[absent].call("erase", query)
 
 
@@ -51,6 +53,7 @@ def test_group_chat_keeps_only_what_followed_the_erasure(eu):
 )
 def test_returned_user_keeps_her_new_document(eu, subject, document, query):
     deliver = erase_without(eu, "us", subject)
+    eu.request("POST", f"subjects/{subject.replace('/', '%2F')}/return")
     eu.put(document, "new life", **query)
     assert eu.move(document.partition("/")[0], "us")["complete"]
     deliver()
@@ -92,6 +95,7 @@ def test_persona_is_erased_although_a_move_has_brought_its_erasure(world, eu, us
     user, newcomer = neighbours("mira", 2)
     us.say(f"{user}/1", "secret", user)
     deliver = erase_without(eu, "us", "mira")
+    eu.request("POST", "subjects/mira/return")
     eu.put("mira")
     eu.say(f"{newcomer}/1", "afterwards", newcomer)
     for name in ("mira", newcomer):
@@ -100,3 +104,23 @@ def test_persona_is_erased_although_a_move_has_brought_its_erasure(world, eu, us
     assert us.texts(f"{user}/1") == []
     world.sleep(1)  # the log is scrubbed in steps
     assert (world.holders("secret"), us.texts(f"{newcomer}/1")) == (set(), ["afterwards"])
+
+
+def test_a_deletion_and_a_return_hold_after_a_move(world, eu, us):
+    eu.say("ann/inn", "old life")
+    eu.request("DELETE", "subjects/ann")
+    eu.request("POST", "subjects/ann/return")
+    world.sleep(1)
+    job = {"pilotfish-started": int(time.time() * 1000)}
+    place(eu, "ann", "eu")
+    eu.put("ann/draft")
+    eu.say("ann/inn", "new life")
+    world.sleep(1)
+    eu.request("DELETE", "documents/notes/ann/draft")
+    eu.request("DELETE", "personas/mira/conversations", conversation="ann/inn")
+    move_user(eu, "ann", "us")
+    greeting = {"conversation": "ann/inn", "author": "mira", "content": "Welcome"}
+    assert us.attempt("PUT", "documents/notes/ann/draft", {"text": "late"}, **job)["error"] == "deleted"
+    assert eu.attempt("POST", "personas/mira/messages", greeting, **job)["error"] == "conversation_deleted"
+    eu.request("POST", "personas/mira/messages", greeting)
+    assert world.holders("Welcome") == {"us"}

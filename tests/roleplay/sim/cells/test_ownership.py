@@ -6,7 +6,6 @@ import pytest
 
 from agent.roleplay.cells import migrations
 from agent.roleplay.cells.directory import placements, records
-from agent.roleplay.chat.personas import erasure_fence
 
 
 def place(agent, user, region):
@@ -281,26 +280,26 @@ def test_id_of_a_deleted_group_chat_can_become_private(world, us, chat):
 
 
 @pytest.mark.parametrize(("chat", "erased"), [("acme/1", "acme"), ("acme/1", "mira"), ("f3a9", "mira"), ("acme/1", "bob")])
-@patch.object(erasure_fence, "FENCE_S", 0.0)  # she writes after the fence has ended
 def test_group_chat_that_an_erasure_leaves_to_her_becomes_private(world, us, chat, erased):
     place(us, "ann", "ap")
     us.put("bob/profile")
     for author in ("bob", "ann", "ann"):
         us.say(chat, "toast", author)
     us.request("DELETE", f"subjects/{erased}", user_only=int(erased != "mira"))
+    us.request("POST", f"subjects/{erased}/return")
     us.say(chat, "secret")
     world.sleep(1)
     assert world.holders("secret") == {"ap"}
 
 
 @pytest.mark.parametrize(("erased", "home"), [("acme", "ap"), ("mira", "ap"), ("cy", "us")])
-@patch.object(erasure_fence, "FENCE_S", 0.0)  # she writes after the fence has ended
 def test_detached_group_chat_becomes_private_once_an_erasure_empties_it(world, us, erased, home):
     place(us, "ann", "ap")
     place(us, "bob", "us")
     for author in ("bob", "ann", "ann"):
         us.say("acme/1", "toast", author)
     us.request("DELETE", f"subjects/{erased}", user_only=int(erased != "mira"))
+    us.request("POST", f"subjects/{erased}/return")
     us.say("acme/1", "secret")
     assert world.holders("secret") == {home}
 

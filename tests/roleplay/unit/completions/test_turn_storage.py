@@ -437,7 +437,7 @@ async def test_the_erasure_fence_never_refuses_a_users_own_turn(tmp_path, monkey
 
 
 @in_virtual_time
-async def test_the_fences_of_an_erasure_and_a_deletion_end_in_time(tmp_path, monkeypatch):
+async def test_only_a_return_ends_the_fence_of_an_erasure(tmp_path, monkeypatch):
     loop = asyncio.get_running_loop()
     skipped_s = 0
     monkeypatch.setattr("time.time", lambda: EPOCH + loop.time() + skipped_s)
@@ -445,10 +445,10 @@ async def test_the_fences_of_an_erasure_and_a_deletion_end_in_time(tmp_path, mon
         await owner.say("Goodbye")
         await owner.call("subjects.erase", name="ann")
         await owner.call("conversations.delete", conversation="ann/inn")
-        skipped_s = 3500
+        skipped_s = 400 * 86_400
         with pytest.raises(ApiError, match="eras"):
             await owner.say("Hello", author="mira", user="ann")
-        skipped_s = 3700
+        await owner.say("I am back")
         await owner.say("Hello", author="mira", user="ann")
 
 
