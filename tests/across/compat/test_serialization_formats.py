@@ -207,8 +207,8 @@ PASSED = {
     "agent.consensus.member_state.MemberState": "floor is written while a group is founded, and no longer",
 }
 """Changes that are compatible after all, with the reason."""
-RETIRED = (".layout.MoveRequest", ".mover.MoveRequest")
-"""The ends of the names of messages that were never stored, and that the last release does not send."""
+RETIRED = (".layout.MoveRequest", ".mover.MoveRequest", ".peer_comparison.Comparison")
+"""The ends of the names of messages that were never stored, and that the last release does not send or that are refused unread."""
 
 
 @pytest.mark.parametrize("file", sorted(FORMS.glob("*.json")), ids=lambda file: str(file.stem))
