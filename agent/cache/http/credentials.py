@@ -21,6 +21,9 @@ VARY_COOKIE: Final = "Vary: Cookie"
 """Reported among the names of credentials, because it makes every cookie one."""
 NAME_CHARS_MAX: Final = 64
 _DIGEST_MARK: Final = b"#"
+_WORKLOAD_MARK: Final = b"#workload"
+"""Begins the digest of a request whose only credential is its mTLS identity."""
+_IDENTITY: Final = b"x-pilotfish-identity"
 
 
 def credentials_of(head: RequestHead, policy: CachePolicy) -> bytes:
@@ -29,21 +32,25 @@ def credentials_of(head: RequestHead, policy: CachePolicy) -> bytes:
         return ANONYMOUS
     if head.credentials_policy is not policy:
         text = b""
+        is_workload = True
         for field in head.fields:
             if field.flags & COOKIE:
                 cookies = credential_cookies(field.value, policy.session_cookies)
                 if cookies:
                     text += b"cookie:" + b"; ".join(cookies) + b"\n"
+                    is_workload = False
             elif field.flags & CREDENTIAL:
                 text += field.name + b":" + field.value + b"\n"
-        head.credentials = digest_of(text) if text else ANONYMOUS
+                is_workload = is_workload and field.name == _IDENTITY
+        mark = _WORKLOAD_MARK if is_workload else _DIGEST_MARK
+        head.credentials = digest_of(text, mark) if text else ANONYMOUS
         head.credentials_policy = policy
     return head.credentials
 
 
-def digest_of(secret: bytes) -> bytes:
+def digest_of(secret: bytes, mark: bytes = _DIGEST_MARK) -> bytes:
     """Return the stand-in for a secret in cache keys, which operators, peers and Redis can read."""
-    return _DIGEST_MARK + sha256(secret).hexdigest().encode()
+    return mark + sha256(secret).hexdigest().encode()
 
 
 def has_session_cookie(head: RequestHead, policy: CachePolicy) -> bool:
@@ -70,8 +77,13 @@ def is_signed_in(variant: bytes, anonymous: bytes = ANONYMOUS) -> bool:
 
 
 def is_personal(vary: tuple[bytes, ...], variant: bytes) -> bool:
-    """Return whether a variant is of use to only one caller."""
-    return variant != ANONYMOUS and (CREDENTIALS in vary or b"cookie" in vary) and is_signed_in(variant)
+    """Return whether a variant is of use to only one user. A workload's is not: it serves all its pods, and their anonymous visitors."""
+    if variant == ANONYMOUS or (CREDENTIALS not in vary and b"cookie" not in vary):
+        return False
+    for name, part in zip(vary, variant.split(b"\n"), strict=False):
+        if name != _IDENTITY and part.startswith(_DIGEST_MARK) and not part.startswith(_WORKLOAD_MARK):
+            return True
+    return False
 
 
 def how_to_share(names: list[str]) -> str:

@@ -11,7 +11,7 @@ from agent.cache.http.cost import cost_bytes
 from agent.cache.http.credentials import ANONYMOUS, CREDENTIALS, is_personal
 from agent.cache.http.entry import Entry
 from agent.cache.http.partial_content import part_key
-from agent.cache.http.personal import PersonalCopies
+from agent.cache.http.personal import UNUSED_SHARE, PersonalCopies
 from agent.cache.http.purge_watermarks import PurgeWatermarks
 from agent.cache.http.vary import variant_of
 from agent.cache.statuses import CacheStatus
@@ -22,6 +22,8 @@ VARIANTS_MAX: Final = 64
 USERS_MAX: Final = 4_096
 """Maximum personal copies per key."""
 FILLING_SHARE: Final = 4
+ABANDONED_S: Final = 60.0
+"""A shared entry that nobody has revalidated for this long after its expiry yields to personal copies."""
 EVERY_FILL: Final = b"*"
 """The purge name of all fills in flight, whose tags are not known yet."""
 
@@ -66,6 +68,8 @@ class CacheStore:
         self.policy_name = policy
         self.policy: Policy = make_policy(policy, size_bytes)
         self._personal = PersonalCopies(size_bytes)
+        self._wanted_bytes = 0
+        """The room that personal copies have lacked, which `sweep` takes from abandoned entries."""
         self.slots: dict[bytes, Slot] = {}
         self.count = 0
         self.parts = 0
@@ -162,7 +166,11 @@ class CacheStore:
         return entry.queue != 0
 
     def _admits_personal(self, entry: Entry, slot: Slot | None) -> bool:
-        if not self._personal.is_likely_to_return(entry.variant, self.size_bytes) or entry.size > self._personal.capacity:
+        if not self._personal.is_likely_to_return(entry.variant, self.size_bytes):
+            return False
+        if self.used_bytes + entry.size > self.size_bytes:
+            self._wanted_bytes = min(self._wanted_bytes, self.size_bytes // UNUSED_SHARE) + entry.size
+        if entry.size > self._personal.capacity:
             return False
         if slot is None or slot.vary == entry.vary:
             return True
@@ -267,14 +275,15 @@ class CacheStore:
         self._fit_personal()
 
     def sweep(self, now: float, budget: int = 200) -> int:
-        """Examine up to `budget` keys, remove entries that can never be used again, and return their number."""
+        """Examine up to `budget` keys, remove entries that are useless or must yield their room, and return their number."""
         dropped = 0
         for key in self._sweep.some(self.slots, budget):
             slot = self.slots.get(key)
             if slot is None:
                 continue
             for entry in slot.entries():
-                if _useless(entry, now):
+                if _useless(entry, now) or (self._wanted_bytes > 0 and _is_abandoned(entry, now)):
+                    self._wanted_bytes = max(self._wanted_bytes - entry.size, 0)
                     self.remove(entry)
                     dropped += 1
         return dropped
@@ -399,10 +408,16 @@ def _flat(targets: dict[bytes, Entry | list[Entry]]) -> list[Entry]:
 
 def _useless(entry: Entry, now: float) -> bool:
     """Return whether the entry is past every stale window and has no validator."""
+    return not entry.etag and not entry.last_modified and _is_past_every_window(entry, now)
+
+
+def _is_abandoned(entry: Entry, now: float) -> bool:
+    return not entry.is_personal and now > max(entry.stored_at, entry.fresh_until) + ABANDONED_S and _is_past_every_window(entry, now)
+
+
+def _is_past_every_window(entry: Entry, now: float) -> bool:
     return (
-        not entry.etag
-        and not entry.last_modified
-        and now > entry.fresh_until
+        now > entry.fresh_until
         and now > entry.stale_while_revalidate_until
         and now > entry.stale_if_error_until
         and now > entry.stale_if_unreachable_until
