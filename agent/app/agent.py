@@ -19,6 +19,7 @@ from agent.app.refused_writes import refused_writes
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
 from agent.app.sidecar_auth import auth_plugins, declared_services, protect_application, services_of_application
+from agent.cache.http.config import CachePolicy
 from agent.core.host_port import host_and_port
 from agent.core.security import on_loopback
 from agent.framework.config import Settings
@@ -209,9 +210,10 @@ class Agent(AgentContext):
         clusters: dict[str, Cluster] = {}
         for name, service in (self.discovered_services | services).items():
             clusters[name] = self._cluster(name, service, path.clusters.get(name), now)
-        if settings.application is not None:
+        application = self._with_declared_shards(settings.application) if settings.application is not None else None
+        if application is not None:
             name = "application"
-            clusters[name] = self._cluster(name, self._with_declared_shards(settings.application), path.clusters.get(name), now)
+            clusters[name] = self._cluster(name, application, path.clusters.get(name), now)
             self.application = clusters[name]
             path.inbound.set_application_port(next((endpoint.port for endpoint in self.application.endpoints), 0))
             if (owners := _relay_service(settings, self.application.service)) is not None:
@@ -229,15 +231,24 @@ class Agent(AgentContext):
                 del path.counters[name]  # drop a removed service's metric series
         table = self.build_routes(services)
         path.install(table, clusters, self.shard_uses(clusters))
-        application = {"application": _catch_all(settings.application)} if settings.application is not None else {}
-        ingress = self._ingress = RouteTable(application, self._ingress)
+        inbound = {"application": _catch_all(application)} if application is not None else {}
+        ingress = self._ingress = RouteTable(inbound, self._ingress)
         for listener_context in self.listener_contexts:
             listener_context.table = ingress if listener_context.kind == INGRESS else table
         self.sources = {name: source for name, source in self.sources.items() if name in clusters}
 
     def _with_declared_shards(self, application: Service) -> Service:
+        """Add the shards of a Service's annotations. They switch the cache off, because a former owner must not serve a shard."""
         declared = self.declared_shards
-        return replace(application, shards=declared.routing()) if declared is not None and application.shards is None else application
+        if declared is None or application.shards is not None:
+            return application
+        routes = tuple(replace(route, cache=None) for route in application.routes)
+        sharded = replace(application, shards=declared.routing(), cache=CachePolicy(), routes=routes)
+        has_cache = application.cache.enabled or routes != application.routes
+        if has_cache and (self.application is None or self.application.service != sharded):
+            text = f"the annotations on {declared.service} shard the application; cache on the calling side, with pilotfish.io/cache"
+            self.log.warning("application.cache ignored", text=text)
+        return sharded
 
     async def _start_added(self, features: list[Feature]) -> None:
         """Start features that a reload enabled."""

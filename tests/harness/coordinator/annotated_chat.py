@@ -60,12 +60,13 @@ class AnnotatedChat(ChatFleet):
         spec = {"clusterIPs": [self._cluster_ips[service]], "ports": [{"port": 80, "targetPort": 15006}], "selector": {"app": service}}
         self.api.put("services", service, metadata, spec=spec)
 
-    def add(self, name, service="chat", reaches_discovery=True):
+    def add(self, name, service="chat", reaches_discovery=True, application=None):
         control = {**self.control, "directory": str(self._folder / name)}
         discovery = self._discovery if reaches_discovery else {**self._discovery, "server": f"http://{loopback_address()}:15445"}
         sections = self.identity(name, f"/ns/shop/sa/{service}", authorization={"rules": [{"callers": [WEB], "ports": [8080]}]})
         environ = self._admit(service)
-        pod = self.pods[name] = ChatPod(name, "shop", control, self.thread, None, environ=environ, discovery=discovery, **sections)
+        pod = ChatPod(name, "shop", control, self.thread, None, application, environ=environ, discovery=discovery, **sections)
+        self.pods[name] = pod
         if sections:
             status = {"podIPs": [{"ip": pod.application.host}]}
             self.api.put("pods", name, {"labels": {MTLS: "true"}}, spec={"serviceAccountName": service, "containers": []}, status=status)

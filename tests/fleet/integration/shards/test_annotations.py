@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
 SHARDED = {"shard_key": KEY, "shard_mode": "exclusive"}
 CANARY = {"canary": "chat-canary", "canary_policy": "steps=50%,100% step_for=1h window=500ms slow=1m"}
 ROLLOUT = "/v1/rollouts/chat.shop:80"
+CACHE = {"enabled": True, "ttl_default": "1h"}
 OLD = dict.fromkeys(ROOMS, "old")
 
 
@@ -193,3 +194,20 @@ def test_an_event_tells_that_the_pods_have_no_agent(chat):
     chat.api.put("pods", "a", spec={"containers": [{"name": "chat"}]}, status={})
     chat.annotate("chat", **SHARDED)
     assert "its pods have no agent" in wait_until(chat.events, "an Event")[0]
+
+
+@pytest.mark.parametrize("application", [{"cache": CACHE}, {"routes": [{"match": {"prefix": "/rooms/"}, "cache": CACHE}]}])
+def test_a_former_owner_serves_no_room_from_its_cache(chat, application):
+    def get(pod, room):
+        return httpx.get(f"http://{pod.application.host}:15006/rooms/{room}", timeout=60, trust_env=False)
+
+    first = chat.add("a", application=application)
+    assert all("; hit" in [get(first, room) for _ in range(2)][1].headers["cache-status"] for room in ROOMS)
+    chat.annotate("chat", **SHARDED)
+    second = chat.add("b", application=application)
+    chat.wait_for_owners("a", "b")
+    owners = {room: chat.owner(room) for room in ROOMS}
+    for pod in (first, second):
+        wait_until(lambda pod=pod: {room: get(pod, room).text for room in ROOMS} == owners, "the owners to answer")
+        assert not any("cache-status" in get(pod, room).headers for room in ROOMS)
+        assert [event["event"] for event in pod.events].count("application.cache ignored") == 1
