@@ -61,7 +61,7 @@ async function readRequest(request: Request, user: string): Promise<ChatRequest>
 }
 
 /** They come from the backend, since a page must not put words into the persona's mouth. */
-async function storeInitialMessages({ persona, user, initialMessages = [] }: Route, chat: string): Promise<void> {
+async function storeInitialMessages({ persona, user, initialMessages = [] }: Route, { id: chat, message: sent }: ChatRequest): Promise<void> {
   if (initialMessages.some(({ role }) => role === "system")) throw new TypeError("initialMessages: pass a system prompt to the model instead");
   if (!initialMessages.length || (await persona.history(chat, { limit: 1 })).length) return;
   const messages = initialMessages.map((message) => {
@@ -70,7 +70,13 @@ async function storeInitialMessages({ persona, user, initialMessages = [] }: Rou
     const isPlain = parts.length === 1 && first?.type === "text" && metadata === undefined; // only a reply without a payload can be continued
     return { id, author: role === "user" ? user : persona.name, time: Date.now() / 1000, ...(isPlain ? { content: first.text } : { payload: message }) };
   });
-  await persona.importMessages(chat, messages, { user });
+  try {
+    await persona.importMessages(chat, messages, { user });
+  } catch (error) {
+    const isReturning = error instanceof Conflict && error.code === "user_erased" && sent?.role === "user";
+    if (!isReturning) throw error;
+    await persona.importMessages(chat, messages, { user, restore: true }); // the message that brings the user back must follow them
+  }
 }
 
 async function historyUpTo({ persona, limit = 100 }: RespondOptions, chat: string, id: string): Promise<[Message[], Message]> {
@@ -227,7 +233,7 @@ export async function respond(request: Request, options: RespondOptions): Promis
   let turn: Turn;
   try {
     const body = await readRequest(request, options.user);
-    await storeInitialMessages(route, body.id);
+    await storeInitialMessages(route, body);
     if (body.storeOnly && body.message) return await storeMessage(route, body.id, body.message);
     turn = await startTurn(route, body);
   } catch (error) {
