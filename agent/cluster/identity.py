@@ -15,8 +15,11 @@ from agent.cluster.swim.serf import decode_tags, encode_tags
 from agent.core import releases
 from agent.core.host_port import Place, host_of, port_of
 
-GOSSIP_VERSION: Final = "1"
-"""Version of our user messages. Members without one, such as Serf agents, take part only in membership."""
+GOSSIP_VERSION: Final = "2"
+"""Version of our user messages. Members without one, such as Serf agents, take part only in membership.
+
+Version 1 (release 0.9) has the same messages, but does not qualify the names of objects with the Kubernetes namespace.
+"""
 WILDCARDS: Final = ("0.0.0.0", "::")
 SIOCGIFADDR: Final = 0x8915
 """Linux's request for the address of an interface (netdevice(7))."""

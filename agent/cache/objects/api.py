@@ -14,6 +14,7 @@ from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.record import JSON, MSGPACK, Record
 from agent.cache.objects.core.version import Version
 from agent.cache.objects.interfaces import L1, ReadResult, Refused, WriteResult
+from agent.cache.objects.isolation import Isolation
 from agent.cache.objects.request_options import (
     BATCH_BYTES_MAX,
     BatchBody,
@@ -101,8 +102,9 @@ class IdempotencyCache:
 class ObjectsApi:
     """The state that the handlers share. Mount `endpoints.API` with it as the owner."""
 
-    def __init__(self, service: ObjectService, server: ApiServer) -> None:
+    def __init__(self, service: ObjectService, server: ApiServer, isolation: Isolation | None = None) -> None:
         self.service = service
+        self.isolation = isolation or Isolation(service)
         self.server = server
         self.loop = asyncio.get_running_loop()
         self.hits = 0
@@ -236,6 +238,8 @@ def get(api: ObjectsApi, call: Call) -> None:
             plan.memo = options
         if options.plain:
             item = api.service.peek(options.namespace, options.key, options.seen)
+            if item is None and (plain := options.namespace.plain) is not None:
+                item = api.isolation.peek_plain(plain, options.key, options.seen)
             if item is not None and not item.record.absent:
                 api.hits += 1
                 if api.hits & SAMPLE_MASK:
@@ -248,7 +252,8 @@ def get(api: ObjectsApi, call: Call) -> None:
             if item is not None:
                 api.miss(call, ReadResult(L1, item.record, item))
                 return
-            if not api.service.tiers(options.namespace) and api.service.version_oracle is None:
+            has_only_l1 = not api.service.tiers(options.namespace) and api.service.version_oracle is None
+            if has_only_l1 and (plain is None or options.key not in plain.items):
                 api.answer(call, options, api.service.get_here(options.namespace, options.key, options.seen))
                 return
     except Refused as refused:
@@ -257,15 +262,9 @@ def get(api: ObjectsApi, call: Call) -> None:
 
 
 async def _get(api: ObjectsApi, call: Call, options: RequestOptions) -> None:
-    service = api.service
-    if not options.leases:
-        api.answer(call, options, await service.get(options.namespace, options.key, options.seen))
-        return
-    result = await service.get_or_lease(
-        options.namespace, options.key, options.lease_s, options.wait_s, refresh=options.refresh, fresh=options.fresh, seen=options.seen
-    )
+    result = await api.isolation.get(options)
     if result.token and call.connection.disconnected:
-        await service.release(options.namespace, options.key, result.token, has_loaded=False)
+        await api.isolation.release(options.namespace, options.key, result.token, has_loaded=False)
         return
     api.answer(call, options, result)
 
@@ -287,7 +286,7 @@ def put(api: ObjectsApi, call: Call) -> None:
         return
 
     async def work() -> None:
-        api.wrote(call, await api.service.put(options.namespace, options.key, put_request), repeat)
+        api.wrote(call, await api.isolation.put(options.namespace, options.key, put_request), repeat)
 
     api.begin(call, work(), repeat=repeat)
 
@@ -314,11 +313,11 @@ def delete(api: ObjectsApi, call: Call) -> None:
 
     async def work() -> None:
         if token and key:
-            call.answer(FillReleased(released=await api.service.release(namespace, key, token)))
+            call.answer(FillReleased(released=await api.isolation.release(namespace, key, token)))
         elif key:
-            api.wrote(call, await api.service.delete(namespace, key), repeat)
+            api.wrote(call, await api.isolation.delete(namespace, key), repeat)
         else:
-            count, degraded = await api.service.purge(namespace, tag)
+            count, degraded = await api.isolation.purge(namespace, tag)
             fields = b"Pilotfish-Degraded: %b\r\n" % degraded.encode("ascii") if degraded else b""
             call.answer(
                 ObjectsPurged(purged_here=count, degraded=degraded) if degraded else ObjectsPurged(purged_here=count), fields=fields
@@ -344,7 +343,7 @@ def batch(api: ObjectsApi, call: Call) -> None:
 
     async def work() -> None:
         if gets:
-            found = await service.get_many(namespace, gets)
+            found = await api.isolation.get_many(namespace, gets)
             now_ms = round(service.wall_s() * 1000)
             size = sum(len(result.record.payload) for result in found.values() if result.record is not None)
             if size > BATCH_BYTES_MAX:
@@ -354,9 +353,9 @@ def batch(api: ObjectsApi, call: Call) -> None:
             call.answer(BatchRead(objects=[answer_json(key, found[key], now_ms) for key in gets]))
             return
         if puts:
-            outcomes = await service.put_many(namespace, puts)
+            outcomes = await api.isolation.put_many(namespace, puts)
         else:
-            outcomes = await asyncio.gather(*(service.delete(namespace, key) for key in deletes), return_exceptions=True)
+            outcomes = await asyncio.gather(*(api.isolation.delete(namespace, key) for key in deletes), return_exceptions=True)
         call.answer(BatchWritten(results=[_result(outcome) for outcome in outcomes]))
 
     api.begin(call, work())

@@ -16,7 +16,7 @@ from agent.cache.objects.core.affinity import named_regions
 from agent.cache.objects.core.guards import PendingRead, TrackingToken
 from agent.cache.objects.core.invalidation import Invalidation
 from agent.cache.objects.core.policy import LOCAL, resolve
-from agent.cache.objects.core.store import Namespace, name_of
+from agent.cache.objects.core.store import QUALIFIER, Namespace, name_of
 from agent.cache.objects.core.version import Version, VersionError, covers
 from agent.cache.objects.gossip import Broadcast, GossipRelay, GossipSender
 from agent.cache.objects.interfaces import L3, Write
@@ -417,7 +417,7 @@ class Coherence:
 
     def swept(self, namespace_name: str) -> bool:
         """Return whether a namespace is shared with other regions, even if this agent has not opened it."""
-        namespace = self.service.store.namespaces.get(namespace_name)
+        namespace = self.service.store.namespaces.get(namespace_name.partition(QUALIFIER)[0])
         if namespace is not None:
             return self.shared(namespace)
         policy = resolve(self.service.config.default)

@@ -68,7 +68,7 @@ class ConditionalPuts:
         writer = self._writer
         tiers = [tier.name for tier in writer.tiers(namespace)]
         if L3 not in tiers:
-            await self._wait_for_join()
+            await self.wait_for_join()
             affinity = affinity_of(namespace, put_request)
             if affinity != LOCAL and named_regions(affinity) != [self._region] and self.has_regions():
                 raise Refused("tier_unavailable", NO_L3, is_permanent=True)
@@ -78,7 +78,7 @@ class ConditionalPuts:
             return await writer.put(namespace, key, put_request)
         return await self._put_by_consensus(namespace, key, put_request, writer.oracle)
 
-    async def _wait_for_join(self) -> None:
+    async def wait_for_join(self) -> None:
         """An agent that has just started would take itself for the only writer."""
         for _ in range(round(JOIN_WAIT_S / POLL_S)):
             if self.has_joined():
@@ -92,7 +92,7 @@ class ConditionalPuts:
         scope = namespace.name if is_linearizable else f"{namespace.name}@{self._region}"  # peers share objects only within a region
         for _ in range(STAMPS_MAX):
             floor = await oracle.floor(scope, key)
-            current, newest = await self._find(namespace, key, floor)
+            current, newest = await self.find(namespace, key, floor)
             if current is not None and current.version in put_request.tried:  # the response to an earlier attempt was lost
                 return await self._complete(namespace, key, current)
             if is_linearizable and newest is not None and newest != floor:
@@ -128,7 +128,7 @@ class ConditionalPuts:
             await writer.peers.copy(Key(namespace.name, key), records.encode(record))
         return result
 
-    async def _find(self, namespace: Namespace, key: bytes, floor: Version | None) -> tuple[Record | None, Version | None]:
+    async def find(self, namespace: Namespace, key: bytes, floor: Version | None) -> tuple[Record | None, Version | None]:
         """Return the key's current record, and its newest version even if no agent has that value any longer. Raises Refused.
 
         L1 is corrected, or a client that rereads and retries would never make progress.

@@ -13,7 +13,7 @@ from agent.cache.objects.core.config import HotConfig
 from agent.cache.objects.core.hot_set import FleetKey, HotSet, merged, spread
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.record import RecordError
-from agent.cache.objects.core.store import GONE, Namespace, name_of
+from agent.cache.objects.core.store import GONE, QUALIFIER, Namespace, name_of
 from agent.cache.objects.interfaces import L1, L2, L3, MISS
 from agent.cache.objects.responses import HotListing, HotObject
 from agent.cache.objects.service import ObjectService
@@ -198,13 +198,16 @@ class HotObjects:
         """Return the most requested keys with their fleet-wide and local rates."""
         now = self._clock()
         rows: list[HotObject] = []
-        for entry in self.fleet[:limit]:
+        for entry in self.fleet:
             space, _, key = entry.key.partition(b"\0")
             name = space.decode("utf-8", "replace")
+            plain_name, _, kubernetes_namespace = name.partition(QUALIFIER)
+            if len(rows) >= limit or kubernetes_namespace not in ("", self.service.kubernetes_namespace):
+                continue
             namespace = self.service.store.namespaces.get(name)
             rows.append(
                 {
-                    "namespace": name,
+                    "namespace": plain_name,
                     "key": key.decode("utf-8", "backslashreplace"),
                     "rate": round(entry.rate, 1),
                     "here": round(self._table.rate(entry.key, now), 1),

@@ -152,6 +152,8 @@ class Purges:
 
     async def prepare(self, namespace: Namespace, tier: Tier) -> None:
         """Read the tier's log if that was not done within the horizon. Call this before reading records. Raises TierError."""
+        if namespace.qualified is not None:
+            await self.prepare(namespace.qualified, tier)
         subscriptions = self._of(namespace)
         if tier.name not in subscriptions:
             return
@@ -167,6 +169,13 @@ class Purges:
 
     async def valid(self, namespace: Namespace, tier: Tier, records: Sequence[Record]) -> list[bool]:
         """Return whether each of the tier's records can be shown to be unaffected by purges. Raises TierError."""
+        verdicts = await self._valid_under(namespace, tier, records)
+        if namespace.qualified is None:
+            return verdicts
+        qualified_verdicts = await self._valid_under(namespace.qualified, tier, records)
+        return [all(both) for both in zip(verdicts, qualified_verdicts, strict=True)]
+
+    async def _valid_under(self, namespace: Namespace, tier: Tier, records: Sequence[Record]) -> list[bool]:
         subscription = self._of(namespace).get(tier.name)
         if subscription is None:
             now_ms = int(self._wall_s() * 1000)

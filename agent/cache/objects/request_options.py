@@ -64,7 +64,8 @@ class RequestOptions:
 def parse_path(service: ObjectService, name: bytes) -> RequestOptions:
     """Parse `<namespace>/<key>`. Raises ApiError or Refused."""
     space, _, key = name.partition(b"/")
-    return RequestOptions(service.open(_checked_namespace(space)), checked_key(key) if key else b"")
+    namespace = service.open(_checked_namespace(space))
+    return RequestOptions(namespace.qualified or namespace, checked_key(key) if key else b"")
 
 
 @lru_cache(maxsize=256)

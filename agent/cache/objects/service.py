@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 from agent.cache.objects.codec import Zstd
 from agent.cache.objects.conditional_puts import ConditionalPuts
 from agent.cache.objects.core import record as records
-from agent.cache.objects.core.config import ObjectsConfig
+from agent.cache.objects.core.config import NamespaceConfig, ObjectsConfig
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.leases import Leases
 from agent.cache.objects.core.policy import resolve
-from agent.cache.objects.core.store import FRESH, Namespace, ObjectStore, name_of
+from agent.cache.objects.core.store import FRESH, QUALIFIER, Namespace, ObjectStore, name_of
 from agent.cache.objects.core.version import Version, covers
 from agent.cache.objects.filling import Filler, FillRequest
 from agent.cache.objects.interfaces import (
@@ -71,8 +71,10 @@ class ObjectService:
         region: str,
         origin: str,
         wall_s: Callable[[], float] = time,
+        kubernetes_namespace: str = "",
     ) -> None:
         self.config = config
+        self.kubernetes_namespace = kubernetes_namespace
         self.all_tiers = list(tiers)
         self.tier_selector = TierSelector(self.all_tiers)
         self.stores, self.tiers = self.tier_selector.stores, self.tier_selector.tiers
@@ -122,7 +124,7 @@ class ObjectService:
         self._sweeping: asyncio.TimerHandle | None = None
         self._polling: asyncio.TimerHandle | None = None
         for name, space in config.namespaces.items():
-            self.store.open(name, resolve(space), name)
+            self._create(name, space, name)
 
     # -- namespaces
 
@@ -131,12 +133,26 @@ class ObjectService:
         namespace = self.store.namespaces.get(name)
         if namespace is not None:
             return namespace
+        if QUALIFIER in name:
+            plain = self.open(name.partition(QUALIFIER)[0])
+            return self.store.namespaces.get(name) or self._create_qualified(name, plain)
         if self.config.strict:
             raise Refused("unknown_namespace", f"{name!r} is not among objects.namespaces, and objects.strict is set")
         if self._unnamed >= self.config.namespaces_max:
             raise Refused("full", f"{self._unnamed} namespaces that are not configured are in use: objects.namespaces_max")
         self._unnamed += 1
-        namespace = self.store.open(name, resolve(self.config.default), OTHER)
+        return self._create(name, self.config.default, OTHER)
+
+    def _create(self, name: str, config: NamespaceConfig, label: str) -> Namespace:
+        namespace = self.store.open(name, resolve(config), label)
+        self._guard(namespace)
+        if config.isolated and self.kubernetes_namespace:
+            namespace.qualified = self._create_qualified(name + QUALIFIER + self.kubernetes_namespace, namespace)
+            namespace.qualified.plain = namespace
+        return namespace
+
+    def _create_qualified(self, name: str, plain: Namespace) -> Namespace:
+        namespace = self.store.open_qualified(name, plain)
         self._guard(namespace)
         return namespace
 
@@ -209,18 +225,19 @@ class ObjectService:
 
     async def get(self, namespace: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
         """Read an object from any layer, treating versions older than `seen` as a miss. Raises Refused."""
+        result = await self.read(namespace, key, seen)
+        self.count(namespace, key, result.layer, result.record)
+        return result
+
+    async def read(self, namespace: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
+        """Like `get`, but not counted."""
         if self.version_oracle is not None and namespace.policy.coherence == "linearizable":
-            result = await self._linearizable.read(namespace, key, self.version_oracle)
-            self.count(namespace, key, result.layer, result.record)
-            return result
-        item = self.peek(namespace, key, seen)
+            return await self._linearizable.read(namespace, key, self.version_oracle)
+        item = self.peek(namespace, key, seen, peer=True)
         if item is not None:
             return ReadResult(L1, item.record, item)
         result = await self.flight(namespace, key, seen)
-        if not as_new(result.record, seen):
-            result = ReadResult(MISS, None, None, result.degraded)
-        self.count(namespace, key, result.layer, result.record)
-        return result
+        return result if as_new(result.record, seen) else ReadResult(MISS, None, None, result.degraded)
 
     def get_here(self, namespace: Namespace, key: bytes, seen: Version | None = None) -> ReadResult:
         """Like `get` without tiers or peers: return a stale item or a miss."""
@@ -389,6 +406,8 @@ class ObjectService:
         if is_for_tiers or not self.stores(namespace) or self.is_own_region(version):
             self.store.note_write(namespace, key, version)
         self.invalidate(namespace.name, key, version)
+        if namespace.plain is not None and key in namespace.plain.items:  # the writer may not have found this copy
+            self.store.supersede(namespace.plain, key, version)
 
     def invalidate(self, namespace_name: str, key: bytes, version: Version | None = None) -> bool:
         """Drop the local copy if it is older than a remote write's `version`, or unconditionally if that is None."""

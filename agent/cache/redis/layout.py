@@ -105,6 +105,10 @@ class KeyLayout:
         """The key of the namespace's highest stamp that was ahead of the server's clock."""
         return b"%s:n:{%s}" % (self._prefix, escaped(namespace.encode()))
 
+    def search_result(self, namespace: str) -> bytes:
+        """The key that caches whether the namespace has records."""
+        return b"%s:u:{%s}" % (self._prefix, escaped(namespace.encode()))
+
     def limit(self, name: str, bucket: str) -> bytes:
         """The key of a shared rate limit's bucket."""
         return b"%s:l:{%s:%s}" % (self._prefix, escaped(name.encode()), escaped(bucket.encode()))

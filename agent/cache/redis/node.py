@@ -55,6 +55,7 @@ class NodeSweep:
 
     def __init__(self, names: KeyLayout, wanted: Callable[[Key], bool], on_error: Callable[[str, str], object]) -> None:
         self.count = 0
+        self.is_done = False
         self._names = names
         self._wanted = wanted
         self._on_error = on_error
@@ -62,13 +63,18 @@ class NodeSweep:
 
     async def step(self, connection: Connection) -> bool:
         """Sweep some keys, and return whether more remain. Raises TierError."""
-        self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", SCAN_COUNT)
-        matching = [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
+        matching = await self.find(connection)
         for result in await asyncio.gather(*(self._call(connection, "UNLINK", name) for name in matching), return_exceptions=True):
             if isinstance(result, BaseException):  # the key may have moved, so the sweep must be repeated
                 raise result
         self.count += len(matching)
-        return bool(self._cursor != START)
+        return not self.is_done
+
+    async def find(self, connection: Connection) -> list[bytes]:
+        """Return the selected records among the next keys, without unlinking them. Raises TierError."""
+        self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", SCAN_COUNT)
+        self.is_done = self._cursor == START
+        return [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
 
     async def _call(self, connection: Connection, command: str, *arguments: Argument) -> Reply:
         reply = await connection.call(command, *arguments, timeout_s=STEP_TIMEOUT_S)

@@ -50,6 +50,7 @@ HELD_MAX: Final = 65_536
 MARGIN_MS: Final = 10_000
 """How long a namespace's newest stamp is kept after the server's clock has passed it."""
 ROUNDING_MS: Final = 2
+SEARCH_RESULT_MS: Final = 3_600_000
 LATENCY_BOUNDS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 
 
@@ -421,6 +422,15 @@ class RedisTier:
 
     # -- stamps ahead of the server's clock, which are recorded so that a purge can be stamped above every earlier write and load
 
+    async def has_records(self, namespace: str) -> bool:
+        """Return whether the namespace has a key. This scans the tier, so agents share the result for an hour. Raises TierError."""
+        name = self.names.search_result(namespace)
+        if (known := await self.client.call(name, ("GET", name), write=False)) in (b"0", b"1"):
+            return bool(known == b"1")
+        has_records = await _has_key(self, lambda key: key.namespace == namespace)
+        await self.client.call(name, ("SET", name, int(has_records), "PX", SEARCH_RESULT_MS), write=True)
+        return has_records
+
     async def newest_stamp(self, namespace: str) -> int:
         return await self._timed("tag", self._read_newest(namespace))
 
@@ -473,6 +483,22 @@ async def sweep(tier: RedisTier, wanted: Callable[[Key], bool]) -> int:
             has_more = await node_sweep.step(connection)
         count += node_sweep.count
     return count
+
+
+async def _has_key(tier: RedisTier, wanted: Callable[[Key], bool]) -> bool:
+    """Raises TierError."""
+    nodes = list(tier.client.node_pool.serving)
+    if not nodes:
+        raise TierError("gone")
+    for node in nodes:
+        scan = NodeSweep(tier.names, wanted, tier.client.denials.note)
+        while not scan.is_done:
+            connection = node.connection()
+            if connection is None:
+                raise TierError("gone", node.name)
+            if await scan.find(connection):
+                return True
+    return False
 
 
 async def _or_error[T](work: Awaitable[T]) -> T | TierError:

@@ -1,6 +1,5 @@
 """Runs the object cache and registers its application API routes."""
 
-import os
 from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final
@@ -9,7 +8,9 @@ from agent.cache.objects import endpoints
 from agent.cache.objects.api import ObjectsApi
 from agent.cache.objects.coherence import Coherence, Watch
 from agent.cache.objects.core.guards import Guards
+from agent.cache.objects.core.origin import new_origin, truncated
 from agent.cache.objects.hot import HotObjects
+from agent.cache.objects.isolation import Isolation
 from agent.cache.objects.placement import Placement
 from agent.cache.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
 from agent.cache.objects.service import ObjectService
@@ -18,11 +19,13 @@ from agent.features.cluster.spec import CLUSTER, MESH
 from agent.features.consensus.spec import STATE
 from agent.features.objects.coherence_metrics import coherence_metrics, coherence_row
 from agent.features.objects.metrics import object_metrics, object_row
+from agent.features.objects.old_release import OldRelease
 from agent.features.objects.spec import OBJECTS
 from agent.features.tiers.spec import TIERS
 from agent.framework.context import AgentContext
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.runtime.pod import pod_namespace
 from agent.runtime.ticks import until_tick
 
 if TYPE_CHECKING:
@@ -30,7 +33,6 @@ if TYPE_CHECKING:
     from agent.cache.redis.tier import RedisTier
     from agent.cluster.node import ClusterNode
 
-ORIGIN_BYTES: Final = 48
 REGION_BYTES: Final = 64
 DRAIN_S_MIN: Final = 1.0
 """Queued writes get at least this long to reach a tier, even if connections used up the drain timeout."""
@@ -99,6 +101,16 @@ def start_coherence(agent: AgentContext, config: ObjectsConfig, service: ObjectS
     if config.coherence.regions and "l3" in by_name:
         _join_regions(agent, config, coherence, by_name, region, origin)
     return coherence
+
+
+def start_isolation(agent: AgentContext, service: ObjectService) -> Isolation:
+    """Keep this Kubernetes namespace's objects apart, and watch for what remains of 0.9."""
+    old_release = OldRelease(agent.get(CLUSTER), agent.get(TIERS) or [], agent.agent_id, service.kubernetes_namespace)
+    service.endings.append(old_release.stop)
+    isolation = Isolation(service, agent.agent_id)
+    isolation.has_old_member = old_release.has_member
+    isolation.may_hold = old_release.may_hold
+    return isolation
 
 
 def _knows_regions(node: ClusterNode) -> bool:
@@ -170,9 +182,9 @@ class ObjectsFeature(Feature):
         agent, config = self.agent, self.agent.settings.objects
         assert config is not None
         server = agent.require(API)
-        region, writer = _truncate(agent.settings.agent.region, REGION_BYTES), origin(agent.agent_id)
+        region, writer = truncated(agent.settings.agent.region, REGION_BYTES), new_origin(agent.agent_id, pod_namespace())
         tiers = agent.get(TIERS)
-        service = self.service = ObjectService(config, tiers or [], region, writer)
+        service = self.service = ObjectService(config, tiers or [], region, writer, kubernetes_namespace=pod_namespace())
         self.coherence = start_coherence(agent, config, service, region, writer)
         if config.hot.keys:
             start_hot(agent, config.hot, service)
@@ -182,7 +194,7 @@ class ObjectsFeature(Feature):
             ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
             service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
             service.endings.append(ahead.stop)
-        server.mount(endpoints.API, ObjectsApi(service, server))
+        server.mount(endpoints.API, ObjectsApi(service, server, start_isolation(agent, service)))
         service.start()
         agent.provide(OBJECTS, service)
 
@@ -206,12 +218,3 @@ class ObjectsFeature(Feature):
     async def stop(self) -> None:
         await self.coherence.close()
         await self.service.stop()
-
-
-def origin(agent_id: str) -> str:
-    """Return a writer ID unique to this process. The clock is lost on restart, so earlier stamps must count as another writer's."""
-    return f"{_truncate(agent_id, ORIGIN_BYTES)}.{os.urandom(4).hex()}"
-
-
-def _truncate(text: str, size_bytes: int) -> str:
-    return text.encode("utf-8", "replace")[:size_bytes].decode("utf-8", "ignore")

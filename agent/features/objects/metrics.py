@@ -121,7 +121,7 @@ def object_metrics(families: Families, service: ObjectService) -> None:
 def _namespaces(store: ObjectStore) -> dict[tuple[str, str], dict[str, int]]:
     """Return in-memory cache counters by label. Unconfigured namespaces share one label."""
     found: dict[tuple[str, str], dict[str, int]] = {}
-    for namespace in store.namespaces.values():
+    for namespace in store.listed():
         counts = found.setdefault((namespace.label, namespace.policy.data_type), {})
         for name, value in cast("dict[str, int]", namespace.stats.document()).items():
             counts[name] = counts.get(name, 0) + value
@@ -138,7 +138,7 @@ def object_row(service: ObjectService) -> ObjectsStatus:
         "entries": service.store.count,
         "used_bytes": service.store.used_bytes,
         "size_bytes": service.store.size_bytes,
-        "namespaces": len(service.store.namespaces),
+        "namespaces": len(service.store.listed()),
         "reads": dict(sorted(reads.items())),
         "waiting": service.filler.waiting,
         "queued": sum(len(queue) for queue in service.queues.values()),

@@ -58,7 +58,7 @@ class Agent(AgentProcess):
         if build == CURRENT:
             return super()._begin(arguments)  # a fork, which starts sooner
         command = [*self.wrapper, build.python, "-m", *arguments]
-        return subprocess.Popen(command, cwd=build.directory, env=build.environ, stderr=subprocess.PIPE, text=True)
+        return subprocess.Popen(command, cwd=build.directory, env=build.environ | self.environ, stderr=subprocess.PIPE, text=True)
 
     @property
     def api(self):

@@ -38,6 +38,9 @@ class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Default placement: empty for all regions, ``local`` for only the writing region, a home region, or several with commas."""
     weight: float | None = None
     """Eviction cost relative to other objects of the same size."""
+    isolated: bool = True
+    """Keep each Kubernetes namespace's objects apart. With false, they are shared with the agents of other Kubernetes namespaces that also
+    set it, and with those outside Kubernetes."""
 
 
 class CoherenceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

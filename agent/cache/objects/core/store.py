@@ -24,6 +24,8 @@ PEER_LAG_MS: Final = 10_000
 """Within this time, gossip gives a peer an invalidation or makes it mark its copies stale."""
 SHARE_MIN: Final = 1024 * 1024
 """Minimum capacity shared by the namespaces without a quota."""
+QUALIFIER: Final = "@"
+"""Separates an object namespace's plain name from a Kubernetes namespace."""
 
 
 class Namespace:
@@ -37,9 +39,11 @@ class Namespace:
         "name",
         "newest",
         "newest_own",
+        "plain",
         "policy",
         "purges",
         "purges_read_at",
+        "qualified",
         "received_purges",
         "room",
         "stats",
@@ -72,6 +76,9 @@ class Namespace:
         """Monotonic time up to which invalidations may have been missed. Reads started by then are not cached."""
         self.guarded = False
         """Whether items need a valid tracking token (`guards.py`) to be served."""
+        self.plain: Namespace | None = None
+        self.qualified: Namespace | None = None
+        """These link a plain name and the one for this agent's Kubernetes namespace (`agent.cache.objects.isolation`)."""
 
 
 class ObjectStore:
@@ -119,6 +126,16 @@ class ObjectStore:
             if policy.quota:
                 self._share()
         return namespace
+
+    def open_qualified(self, name: str, plain: Namespace) -> Namespace:
+        """Create a namespace that has the policy, quota and counters of its plain name."""
+        namespace = self.namespaces[name] = Namespace(name, plain.policy, plain.room, plain.label)
+        namespace.stats = plain.stats
+        return namespace
+
+    def listed(self) -> list[Namespace]:
+        """Return the namespaces that users know, whose counters include those of their qualified names."""
+        return [namespace for name, namespace in sorted(self.namespaces.items()) if QUALIFIER not in name]
 
     def _share(self) -> None:
         left = self.size_bytes - sum([room.capacity for room in self._quota_policies.values()])
@@ -219,6 +236,10 @@ class ObjectStore:
 
     def purge(self, namespace: Namespace, tag: bytes, stamp: int) -> int:
         """Purge the objects written up to `stamp` that have the tag, or all if it is empty. Returns the number removed."""
+        plain_count = self._purge_name(namespace.plain, tag, stamp) if namespace.plain is not None else 0
+        return plain_count + self._purge_name(namespace, tag, stamp)
+
+    def _purge_name(self, namespace: Namespace, tag: bytes, stamp: int) -> int:
         purges = namespace.purges
         if stamp <= purges.latest((tag,)):
             return 0
@@ -297,8 +318,9 @@ class ObjectStore:
     def stats(self) -> ObjectStoreStatus:
         """Totals and counts by namespace."""
         spaces: dict[str, NamespaceStatus] = {}
-        for name, namespace in sorted(self.namespaces.items()):
-            spaces[name] = {**namespace.stats.document(), "data_type": namespace.policy.data_type, "quota_bytes": namespace.policy.quota}
+        for namespace in self.listed():
+            policy = namespace.policy
+            spaces[namespace.name] = {**namespace.stats.document(), "data_type": policy.data_type, "quota_bytes": policy.quota}
         return {
             "policy": self.policy_name,
             "size_bytes": self.size_bytes,

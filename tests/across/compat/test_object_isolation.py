@@ -1,0 +1,100 @@
+"""Kubernetes namespaces get their own objects, and keep those of the last release. Run by `make compat`."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.across.compat.builds import CURRENT, Agent
+from tests.harness.cluster.mesh import clustered
+from tests.harness.cluster.serf import PORT
+from tests.harness.net.addresses import loopback_address
+from tests.harness.objects.agents import ObjectAgent
+from tests.harness.redis.servers import RedisServer
+from tests.harness.shared_cache.agents import with_tiers
+from tests.harness.wait import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+class Pod(Agent, ObjectAgent):
+    def value(self, key):
+        return self.read(f"rows/{key}")[1]
+
+    def delete(self, target):
+        assert self.ask("DELETE", f"/v1/objects/{target}").status == 200
+
+    def replace(self, key, version, value):
+        return self.ask("PUT", f"/v1/objects/rows/{key}", value, f'If-Match: "{version}"').status
+
+
+class Pods(ExitStack):
+    """One cluster, whose agents share Redis or else their memory."""
+
+    def __init__(self, has_redis):
+        super().__init__()
+        self.redis = self.enter_context(RedisServer()) if has_redis else None
+        self.running = {}
+
+    def start(self, build, agent_id):
+        host = loopback_address()
+        seeds = [f"{each}:{PORT}" for each in self.running.values() or [host]]
+        cluster = {"preset": None, "peers": {"bind": f"{host}:0"}}
+        config = clustered(agent_id, host, seeds, cluster=cluster, api={"listen": f"{host}:15030"}, objects={"default": {"ttl": "1h"}})
+        if self.redis is not None:
+            config["tiers"] = {"l2": {"nodes": [self.redis.address], "timeout": "5s"}}
+        pod = self.enter_context(Pod(build, config, environ={"POD_NAMESPACE": agent_id.partition(".")[2]}))
+        self.running[pod] = host
+        self._wait_for_members()
+        return with_tiers(pod) if self.redis is not None else pod
+
+    def stop(self, pod):
+        del self.running[pod]
+        assert pod.stop() == 0
+        self._wait_for_members()
+
+    def _wait_for_members(self):
+        def counts(pod):
+            alive = sum(row["state"] == "alive" for row in pod.get("/cluster/members"))
+            return {alive, pod.metric("pilotfish_peer_cache_members", space="objects")}
+
+        wait_until(lambda: all(counts(pod) == {len(self.running)} for pod in self.running), "the members to agree", interval_s=0.1)
+
+
+def wait_for(pod, key, value):
+    wait_until(lambda: pod.value(key) == value, f"{key} to be {value}")
+
+
+@pytest.mark.parametrize("has_redis", [True, False], ids=["redis", "peers"])
+def test_a_rolling_upgrade_keeps_objects_and_then_separates_them(release, has_redis):
+    with Pods(has_redis) as pods:
+        old = pods.start(release, "old.prod")
+        versions = {key: old.put(f"rows/{key}?tags={key}", b"old")["version"] for key in ("kept", "deleted", "purged", "replaced", "cas")}
+        new = pods.start(CURRENT, "a.prod")
+        for writer, reader in ((old, new), (new, old)):
+            for value in (b"1", b"2"):
+                writer.put("rows/mixed", value)
+                wait_for(reader, "mixed", value)
+            writer.delete("rows/mixed")
+            wait_for(reader, "mixed", None)
+        pods.stop(old)
+
+        staging = pods.start(CURRENT, "a.staging")
+        assert staging.value("kept") is None
+        staging.delete("rows/kept")
+        staging.delete("rows?all=true")
+        staging.put("rows/kept", b"staging")
+        for key in versions:
+            wait_for(new, key, b"old")
+        pods.stop(staging)
+
+        new.delete("rows/deleted")
+        new.delete("rows?tag=purged")
+        new.put("rows/replaced?ttl=1ms", b"brief")
+        if has_redis:
+            assert [new.replace("cas", versions["cas"], b"new") for _ in range(2)] == [200, 412]
+            pods.stop(new)
+            pods.redis.cli("DEL", "pf:o:rows@prod:{deleted}")  # as when the tombstone expires
+        later = pods.start(CURRENT, "b.prod")
+        wait_for(later, "kept", b"old")
+        assert [later.value(key) for key in ("deleted", "purged", "replaced")] == [None] * 3
+        assert later.value("cas") == (b"new" if has_redis else b"old")
