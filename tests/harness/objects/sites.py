@@ -111,7 +111,10 @@ class Peers(Site):
             self.add_agent("eu")
 
     def configure(self, config: dict[str, Any], host: str, *, is_first: bool) -> None:
-        config["consensus"] = {"bind": f"{host}:0", "bootstrap": ["eu-1", "eu-2", "eu-3"], "memory": True}
+        founders = ["eu-1", "eu-2", "eu-3"]
+        config["consensus"] = {"bind": f"{host}:0", "memory": True}
+        if config["agent"]["id"] in founders:
+            config["consensus"]["bootstrap"] = founders
 
 
 class Regions(Site):
