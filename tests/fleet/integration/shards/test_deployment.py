@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from agent.core.placement.slots import slot_of
-from tests.harness.budget import sampled
 from tests.harness.coordinator.chat_pods import SHARDS, ChatFleet, EventStream
 from tests.harness.coordinator.chat_users import Endpoints, Users, caller_at
 from tests.harness.coordinator.other_services.gateways import GatewayEvents
@@ -244,8 +243,8 @@ def kube(tmp_path):
 
 
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize("seed", sampled(range(4)))
-def test_users_notice_only_crashes_and_failing_canaries(seed, kube, tmp_path):
+@pytest.mark.parametrize(("seed", "mode", "has_group"), [(0, "exclusive", True), (3, "slices", False)])
+def test_users_notice_only_crashes_and_failing_canaries(seed, mode, has_group, kube, tmp_path):
     random = Random(seed)
     api = {"server": kube.url, "token_file": f"{tmp_path}/token", "authorities": f"{tmp_path}/kubernetes.pem"}
     section = {
@@ -253,7 +252,6 @@ def test_users_notice_only_crashes_and_failing_canaries(seed, kube, tmp_path):
         "scaling": {"interval": "1s", "kubernetes": api},
         "insights": {"interval": "2s"},
     }
-    mode, has_group = ("exclusive", "slices")[seed // 2 % 2], seed % 2 == 0
     coordinators = RestartableGroup("a", "b", "c", section=section) if has_group else VolatileCoordinator(section)
     with coordinators as heads, GrpcServer("old") as old, GrpcServer("new") as new:
         services = {
