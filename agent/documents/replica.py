@@ -507,6 +507,8 @@ class Replica(ABC):
         def undo(editor: Editor) -> None:
             if is_own:
                 repeat.take_back(editor)
+            stored = editor.document.entries
+            editor.drop([stored[entry.id] for entry in overwritten if entry.id in stored])
             for entry in overwritten:
                 editor.copy(entry)
 

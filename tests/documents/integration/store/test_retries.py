@@ -110,6 +110,32 @@ def test_unmarked_retries_undo_no_correction_and_no_deletion(region):
         wait_until(lambda client=client: not client.persona("mira").history("cy/1"), "the deletion")
 
 
+@pytest.mark.parametrize("writer", ["eu", "eu-2"])
+def test_an_unmarked_retry_of_a_long_chats_deletion_spares_the_restarted_chat(region, writer):
+    def delete(name):
+        url = f"http://{region.api(name)}/v1/personas/mira/conversations?conversation={chat}"
+        httpx.delete(url, headers={"Idempotency-Key": chat}, timeout=60, trust_env=False).raise_for_status()
+
+    def texts(name):
+        return [message.content for message in region.client(name).persona("mira").history(chat)]
+
+    user, chat = f"dee-{writer}", f"dee-{writer}/long"
+    old = [{"id": str(number), "author": user, "time": 1.7e9, "content": "Old"} for number in range(1000)]
+    region.client("eu").persona("mira").import_messages(chat, old)
+    assert region.client("eu-2").documents.export(user).complete
+    region.cut()
+    delete("eu")
+    mira = region.client(writer).persona("mira")
+    mira.add_message(chat, user, "New")
+    mira.delete_message(chat, mira.add_message(chat, user, "Regretted"))
+    delete("eu-2")
+    region.client("eu-2").persona("mira").add_message(chat, user, "Last")
+    region.heal()
+    for name in ("eu", "eu-2"):
+        wait_until(lambda name=name: texts(name) == ["New", "Last"], "the restarted chat")
+        assert [match.message.content for match in region.client(name).search_messages(user, "new old regretted")] == ["New"]
+
+
 def test_retry_at_the_same_replica_needs_no_other(region):
     region.cut()
     with balancer(region.api("eu"), region.api("eu")) as address, Sidecar(address, timeout_s=30) as sidecar:
