@@ -22,7 +22,6 @@ from agent.documents.config import DocumentsConfig
 from agent.documents.crdt import expiry
 from agent.documents.crdt.partial import Selection
 from agent.documents.edits import Edit
-from agent.documents.erased_fields import ErasedFields
 from agent.documents.hooks import StorageHooks
 from agent.documents.indexes.definitions import indexes_of
 from agent.documents.keys import DocumentKey
@@ -126,7 +125,6 @@ class Store(ABC):
         """The running jobs only read, and must not see documents that are being deleted."""
         self.has_removals = False
         """A deletion or an erasure may be unfinished."""
-        self.erased_fields = ErasedFields()
         self.id = ""
         self.id_verified = self.database.shared
         """No peer holds writes under `id` that this store lacks, as one would after the volume was rolled back."""

@@ -65,6 +65,7 @@ class MarkerPath:
     DELETING: Final = ("", "deleting")
     CHAT_DELETED_BRANCHES: Final = ("", "deleted branches")
     CHAT_DELETED_MESSAGES: Final = ("", "deleted messages")
+    ERASED_FIELDS: Final = ("", "erased fields")
     MOVED_ENTRIES: Final = ("", "moved")
     ROOM_ERASED: Final = ("yjs_erased",)
     ROOM_REMOVED_USER: Final = ("yjs_removed",)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from agent.core.clocks.hybrid import physical_ms
+from agent.documents import erased_fields
 from agent.documents.api.requests import Requests
 from agent.documents.api.subjects import HAS_WRITTEN, WrittenQuery
 from agent.documents.crdt.editor import EditError
@@ -103,7 +104,7 @@ class Fence:
         """The guard of a document's write. `value` is the body of a put or a patch, which may be a stale copy of a shared document."""
         self.check([subject] if subject else erased_owners(replica, key), replica)
         self.start.check_document(key, replica)
-        if self.start.for_erasures and replica.store.erased_fields.any_in(key, value, self.start.for_erasures / 1000):
+        if value and self.start.for_erasures and erased_fields.any_in(replica.load(key), value, self.start.for_erasures / 1000):
             raise EditError(USER_ERASED, "an erasure changed a field after the read that this write follows; read again first")
 
     async def run[T](self, write: Callable[[], Awaitable[T]], deadline: float) -> T:

@@ -15,7 +15,7 @@ from msgspec.msgpack import Decoder, encode
 from msgspec.structs import replace
 
 from agent.core.clocks.vector import Vector
-from agent.documents import damage
+from agent.documents import damage, erased_fields
 from agent.documents.crdt import owners
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import PLAIN, Editor, encode_value
@@ -320,8 +320,9 @@ class Eraser:
 
     def _edit(self, key: DocumentKey, entries: list[Entry], editor: Editor) -> None:
         editor.erase(entries)
-        if not owns(self._replica, self._subject, key):
-            store = self._replica.store
-            store.erased_fields.record(key, [entry.path for entry in entries], store.environment.wall_time())
-        for extension in self._replica.store.extensions:
+        store = self._replica.store
+        is_plain = not any(key.collection in extension.collections for extension in store.extensions)
+        if is_plain and not owns(self._replica, self._subject, key):
+            erased_fields.record(editor, {entry.path for entry in entries}, store.environment.wall_time())
+        for extension in store.extensions:
             extension.on_erased(editor, key, entries, self._cutoff.time)
