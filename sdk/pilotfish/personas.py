@@ -98,7 +98,10 @@ class Persona:
         self._consistency = consistency
         self._started_at = started_at
         self._streams: dict[tuple[object, str], float] = {}
-        """By caller and conversation, when the turn or the stream began whose block the caller is in."""
+        """By caller and conversation, when the turn or the stream began whose block the caller is in.
+
+        Memories and relationships belong to no conversation, so the outermost block also has an entry with an empty name.
+        """
 
     def since(self, started_at: float | None) -> "Persona":
         """A handle for work that began at this Unix time. Its writes raise Conflict if a deletion or an erasure has overtaken it."""
@@ -133,10 +136,13 @@ class Persona:
 
     async def forget(self, id: str) -> None:
         await self._request("DELETE", "memories", id=id)
+        self._allow_rewriting()
 
     async def forget_all(self, *, user: str | None = None, lore: bool = False, where: Mapping[str, Any] | None = None) -> int:
         """Remove the memories that `recall` would select with these arguments, and return their number. Needs `user` or `lore`."""
-        return int((await self._request("POST", "forget", _given(user=user, lore=lore or None, where=where)))["forgotten"])
+        response = await self._request("POST", "forget", _given(user=user, lore=lore or None, where=where))
+        self._allow_rewriting()
+        return int(response["forgotten"])
 
     async def recall(
         self,
@@ -322,12 +328,19 @@ class Persona:
 
     @contextmanager
     def _stream_block(self, conversation: str, started_at: float) -> Iterator[None]:
-        stream = current_caller(), conversation
-        self._streams[stream] = started_at
+        caller = current_caller()
+        names = [conversation] if (caller, "") in self._streams else [conversation, ""]
+        for name in names:
+            self._streams[caller, name] = started_at
         try:
             yield
         finally:
-            self._streams.pop(stream, None)
+            for name in names:
+                self._streams.pop((caller, name), None)
+
+    def _allow_rewriting(self, conversation: str = "") -> None:
+        """Let a block write again what it has deleted itself."""
+        self._streams.pop((current_caller(), conversation), None)
 
     async def stop_message(self, conversation: str, id: str) -> str:
         """End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended."""
@@ -522,4 +535,4 @@ class Persona:
 
     async def delete_conversation(self, conversation: str) -> None:
         await self._request("DELETE", "conversations", conversation=conversation)
-        self._streams.pop((current_caller(), conversation), None)
+        self._allow_rewriting(conversation)
