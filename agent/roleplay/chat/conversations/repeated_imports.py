@@ -1,5 +1,6 @@
 """Keeps a repeated import from bringing back the messages that have been deleted or erased since."""
 
+import time
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport
 from agent.roleplay.chat.personas.routing import user_in
 
 CLOCK_SKEW_S: Final = 5.0
-"""A message that a client dates this shortly before the conversation's deletion may have been written after it."""
+"""A message that arrives this shortly after its date may have just been written, by a client whose clock is behind."""
 
 
 def without_deleted(replica: Replica, key: DocumentKey, batch: MessageImport) -> MessageImport:
@@ -52,10 +53,10 @@ def _cutoff(replica: Replica, key: DocumentKey, document: Document, user: str, o
     removals = [physical_ms(tombstone.stamp) / 1000 for tombstone in document.markers(())]
     for subject in (owner or user, persona_subject(ids.parse(key.id).persona)):
         removals.append(erased_since(replica, subject, oldest) or 0.0)
-    cutoff = max(removals) - CLOCK_SKEW_S
-    if cutoff <= oldest or not replica.version(key) or _is_restored(replica, key, "" if owner else user, cutoff):
+    cutoff = max(removals)
+    if cutoff <= oldest or oldest >= time.time() - CLOCK_SKEW_S or not replica.version(key):
         return 0.0
-    return cutoff
+    return 0.0 if _is_restored(replica, key, "" if owner else user, cutoff - CLOCK_SKEW_S) else cutoff
 
 
 def _is_restored(replica: Replica, key: DocumentKey, user: str, cutoff: float) -> bool:

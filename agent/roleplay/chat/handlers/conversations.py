@@ -18,7 +18,7 @@ from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
-from agent.documents.interface.subjects import Fence
+from agent.documents.interface.subjects import Fence, erased_since
 from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations import forgetting, history, importing, recency, redaction, repeated_imports
@@ -294,8 +294,12 @@ class ConversationApi:
             nonlocal wanted
             is_restore = call.plan.flag("restore")
             wanted = batch if is_restore else repeated_imports.without_deleted(replica, key, batch)
-            users.update(message.user or batch.user or "" for message in wanted.messages)
-            writers.update(own_writer(message, persona, message.user or batch.user) for message in wanted.messages)
+            for message in wanted.messages:
+                user = message.user or batch.user
+                writer = own_writer(message, persona, user)
+                users.add(user or writer)
+                if writer and not erased_since(replica, writer, message.time):
+                    writers.add(writer)
             if is_restore:  # the caller has asked for their data, which may start with a greeting
                 writers.update(users)
 

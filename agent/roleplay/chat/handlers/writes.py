@@ -20,13 +20,14 @@ Guard = Callable[[Replica], None]
 def own_writer(message: model.NewMessage | model.ImportedMessage, persona: str, user: str | None) -> str:
     """The user who has written a new message, or an empty string if it is a character's.
 
-    Without a role in its payload, a message is its user's unless the persona is its author, or it answers another.
+    Without a role in its payload, a message is its user's unless the persona is its author, or it answers another. With `author_name`,
+    the author is an ID, and so must be the user's.
     """
     if message.payload is not None and "role" in message.payload:
         is_own = message.payload["role"] == "user"
     else:
-        is_answer = message.reply_to is not None and user is not None
-        is_own = message.author == user or not (is_answer or message.author.casefold() == persona.casefold())
+        is_by_another = user is not None and (message.reply_to is not None or message.author_name is not None)
+        is_own = message.author == user or not (is_by_another or message.author.casefold() == persona.casefold())
     return (user or message.author) if is_own and message.alternative_to is None else ""
 
 

@@ -247,3 +247,69 @@ def test_revoking_an_erased_users_keys_works_and_is_no_return(sidecar):
     sidecar.documents.document(REVOKED_API_KEYS, "pia").put({"revoked_at": time.time()})
     with refused():
         sidecar.persona("mira").remember("Lives on Elm Street", user="pia")
+
+
+def test_a_stale_copy_of_a_shared_document_is_refused_after_a_restart_and_in_another_region(tmp_path):
+    with DocumentRegions(tmp_path, "eu", "us") as regions:
+        documents = regions.client("eu").documents
+        documents.document("inns", "boar").update(Update().set("sign", "Boar"))
+        documents.document("inns", "boar").update(Update().set("guest", "Elm Street"), subject="quin")
+        stale, read_at = documents.document("inns", "boar").get().value, time.time()
+        erase(regions.client("eu"), "quin")
+        regions.agents["eu"].stop()
+        regions.start("eu")
+        for name in ("eu", "us"):
+            with sdk(regions.agents[name]) as client:
+                inn = client.documents.document("inns", "boar", started_at=read_at)
+                with refused():
+                    inn.put(stale)
+                inn.patch({"open": True})
+                assert inn.get().value == {"sign": "Boar", "open": True}
+
+
+@pytest.mark.parametrize("forgets", ["forget", "forget_all"])
+def test_a_turn_stores_no_memory_after_a_reset_but_may_rewrite_its_own(sidecar, forgets):
+    mira, user = sidecar.persona("mira"), f"rae-{forgets}"
+    with suppress(NotFound), mira.turn(user, "I live on Elm Street", conversation=f"{user}/inn"):
+        erase(sidecar, user)
+        sidecar.documents.readmit(user)
+        with refused():
+            mira.remember("Lives on Elm Street", user=user)
+        with refused():
+            mira.relate(user, {"trust": 0.1})
+    mira.remember("Lives on Oak Street", id=f"{user}/home", user=user)
+    with mira.turn(user, "I have moved", conversation=f"{user}/inn"):
+        mira.forget(f"{user}/home") if forgets == "forget" else mira.forget_all(user=user)
+        mira.remember("Lives on Ash Street", id=f"{user}/home", user=user)
+    assert [memory.content for memory in mira.recall(user=user)] == ["Lives on Ash Street"]
+
+
+def test_a_named_narrator_does_not_bring_an_erased_user_back(sidecar):
+    mira = sidecar.persona("mira")
+    erase(sidecar, "sam")
+    with refused():
+        mira.add_message("sam/inn", "narrator", "You walk home to Elm Street", user="sam", author_name="The Narrator")
+    mira.add_message("sam/inn", "sam", "I am back", user="sam", author_name="Sam")
+    assert [message.content for message in mira.history("sam/inn")] == ["I am back"]
+
+
+@pytest.mark.parametrize(("user", "chat", "age_s"), [("tia", "tia/inn", 1), ("uma", "uma/other", 86_400), ("val", "market", 86_400)])
+def test_importing_what_an_erased_user_wrote_before_is_no_return(sidecar, user, chat, age_s):
+    mira = sidecar.persona("mira")
+    old = [{"id": "1", "author": user, "time": time.time() - age_s, "content": "I live on Elm Street"}]
+    mira.import_messages(f"{user}/inn", old)
+    erase(sidecar, user)
+    with suppress(Conflict):
+        mira.import_messages(chat, old)
+    assert sidecar.documents.export(user).documents == []
+    with refused():
+        mira.remember("Lives on Elm Street", user=user)
+    assert mira.import_messages(chat, old, restore=True) == 1
+
+
+def test_a_repeated_import_leaves_out_the_last_words_before_a_deletion(sidecar):
+    mira = sidecar.persona("mira")
+    old = [{"id": str(age_s), "author": "wes", "time": time.time() - age_s, "content": "Elm Street"} for age_s in (60, 1)]
+    mira.import_messages("wes/inn", old)
+    mira.delete_conversation("wes/inn")
+    assert mira.import_messages("wes/inn", old) == 0
