@@ -18,7 +18,7 @@ from agent.documents.interface.jobs import Need, Phase, Replica
 from agent.documents.interface.routes import ReadResult, Response, envelope, wait_time
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
-from agent.documents.interface.subjects import Fence, erased_since
+from agent.documents.interface.subjects import Fence, Start, erased_since
 from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations import forgetting, history, importing, recency, redaction, repeated_imports
@@ -268,7 +268,8 @@ class ConversationApi:
         persona = persona_name(call)
         check_owner(new.conversation, new.user or new.author)
         addition = MessageAddition(key, persona, new.id or new_id(call), new, self._keep)
-        message = ConversationWrite(key, addition.edit, addition.subject, addition.selection, [addition.find_path])
+        guards = [partial(addition.refuse_if_deleted, Start.of(call.plan)), addition.find_path]
+        message = ConversationWrite(key, addition.edit, addition.subject, addition.selection, guards)
         writer = "" if new.streaming else own_writer(new, persona, new.user)
         commit = partial(self.commit_unless_late, call, message, [new.user or ""], [writer])
         has_cause = new.reply_to is not None or new.alternative_to is not None

@@ -7,8 +7,9 @@ from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica, Write
 from agent.documents.interface.routes import Response
+from agent.documents.interface.subjects import Start
 from agent.documents.keys import DocumentKey
-from agent.roleplay.chat.conversations import branches, deleted_branches, history, importing, redaction
+from agent.roleplay.chat.conversations import branches, deleted_branches, deleted_messages, history, importing, redaction
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.personas import model
@@ -59,6 +60,11 @@ class MessageAddition:
         """Find the branch of the message that this one replies to. Call it in the write's job, before `edit`."""
         if self.new.reply_to:
             self._path = history.path_through(replica, self.key, self.new.reply_to)
+
+    def refuse_if_deleted(self, start: Start, replica: Replica) -> None:
+        """The guard against work that began before the deletion of this message."""
+        if start.for_deletions and self.new.id is not None:
+            start.check_deletion(replica.inspect(self.key, lambda document: deleted_messages.deleted_ms(document, self._id)))
 
     def edit(self, editor: Editor) -> None:
         """Adding a message again replaces its content, which is an edit."""

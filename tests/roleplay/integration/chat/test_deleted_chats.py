@@ -165,6 +165,21 @@ def test_a_personas_messages_do_not_pass_for_the_return_of_its_namesake(tmp_path
         mira.remember("Has returned", user="mira")
 
 
+@pytest.mark.parametrize("length", [1, 300])
+def test_earlier_work_does_not_store_a_deleted_message_again(tmp_path, length):
+    with running(tmp_path) as sidecar:
+        mira = sidecar.persona("mira")
+        fill(mira, "ann/1", length)
+        job = mira.since(time.time() - 1)
+        job.add_message("ann/1", "mira", "Elm Street, noted", id="note")
+        mira.delete_message("ann/1", "note")
+        with pytest.raises(Conflict, match="deleted after the work"):
+            job.add_message("ann/1", "mira", "Elm Street, noted", id="note")
+        job.add_message("ann/1", "mira", "Something else", id="other")
+        mira.add_message("ann/1", "mira", "A new note", id="note")
+        assert [message.content for message in mira.history("ann/1")[-2:]] == ["Something else", "A new note"]
+
+
 @pytest.mark.parametrize(("chat", "length"), [("ann/1", 1), ("tavern", 1), ("ann/long", 300)])
 def test_a_deleted_chat_refuses_earlier_work_even_after_it_has_started_again(tmp_path, chat, length):
     writes = [
