@@ -13,9 +13,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from agent.cache.objects.conditional_puts import JOIN_WAIT_S
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.origin import is_foreign
-from agent.cache.objects.core.store import Namespace
+from agent.cache.objects.core.store import Namespace, name_of
 from agent.cache.objects.core.version import Version
 from agent.cache.objects.interfaces import L1, MISS, STALE, ReadResult, Refused, WriteResult
 from agent.cache.objects.put_request import PutRequest
@@ -37,6 +38,7 @@ class Isolation:
     def __init__(self, service: ObjectService, agent_id: str = "") -> None:
         self._service = service
         self._agent_id = agent_id
+        self._join_deadline: float | None = None
         self.has_old_member: Callable[[], bool] = lambda: False
         """Returns whether an agent of 0.9 runs in this Kubernetes namespace."""
         self.may_hold: Callable[[Namespace], bool] = lambda plain: True
@@ -86,6 +88,8 @@ class Isolation:
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         service = self._service
+        if put_request.expect is not None and namespace.plain is not None:
+            await service.conditional_puts.wait_for_join()
         current, other = await self._names(namespace)
         if other is None:
             return await service.put(current, key, put_request)
@@ -95,6 +99,8 @@ class Isolation:
             return await service.put(other, key, put_request)
         if may_compare_there and replaced.degraded:
             raise Refused("tier_unavailable", f"the object cannot be read ({replaced.degraded}), so nothing was written: try again")
+        if put_request.token and replaced.record is not None:
+            self._outdate_load(current, key, put_request.token, replaced.record.version)
         outcome = await service.put(current, key, put_request)
         is_in_doubt = bool(replaced.degraded) and not put_request.token  # a fill changes no data
         if replaced.record is not None or is_in_doubt:
@@ -129,10 +135,24 @@ class Isolation:
         plain = namespace.plain
         if plain is None:
             return Names(namespace, None)
-        await self._service.conditional_puts.wait_for_join()
+        await self._wait_for_first_join()
         if self.has_old_member():
             return Names(plain, namespace)
         return Names(namespace, plain if self.may_hold(plain) else None)
+
+    async def _wait_for_first_join(self) -> None:
+        """Give a new agent the chance to learn of old members. Requests share one deadline, since seeds may never respond."""
+        now = self._service.loop.time()
+        if self._join_deadline is None:
+            self._join_deadline = now + JOIN_WAIT_S
+        if now < self._join_deadline:
+            await self._service.conditional_puts.wait_for_join(self._join_deadline - now)
+
+    def _outdate_load(self, current: Namespace, key: bytes, token: int, version: Version) -> None:
+        """Invalidate a load that began before the other name's version, whose conditional put could not end the lease."""
+        lease = self._service.leases.get(name_of(current.name, key), token, self._service.loop.time())
+        if lease is not None and version.newest >= lease.stamp:
+            lease.is_outdated = True
 
     def _plain_hit(self, current: Namespace, key: bytes, seen: Version | None) -> ReadResult | None:
         if current.plain is None or key in current.items:

@@ -131,6 +131,28 @@ def test_it_is_loaded_again_only_when_stale(rig, old_version):
     assert Pod(rig).value() is None
 
 
+def test_a_conditional_put_invalidates_its_load(rig, old_version):
+    loader = Pod(rig)
+    rig.now += DAY_S
+    token = loader.read(leases=True).token
+    rig.now += 1
+    Pod(rig).put(b"new", expect=old_version)
+    with pytest.raises(Refused, match="concurrent write"):
+        loader.put(b"loaded", token=token)
+    assert Pod(rig).value() == b"new"
+
+
+def test_requests_wait_for_silent_seeds_only_once(rig, old_version, monkeypatch):
+    monkeypatch.setattr("agent.cache.objects.isolation.JOIN_WAIT_S", 0.1)
+    pod = Pod(rig)
+    pod.service.conditional_puts.has_joined = lambda: False
+    assert pod.value() == b"old"
+    began = pod.service.loop.time()
+    pod.put(b"new")
+    assert pod.value() == b"new"
+    assert pod.service.loop.time() - began < 1
+
+
 def test_concurrent_loaders_all_get_it(rig, old_version):
     pod = Pod(rig)
     options = parse_path(pod.service, b"n/k")
