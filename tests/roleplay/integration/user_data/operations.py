@@ -90,6 +90,7 @@ HTTP = {
     "DELETE api-keys/USER": refused(),
     "DELETE subjects/USER": refused(),
     "GET subjects/USER/erasure": refused(),
+    "POST subjects/USER/return": refused(),
 }
 HTTP_OTHERS = {
     "the application's own state": "kv cas txn watch events sessions leases locks elections counters barriers objects hot",
@@ -154,6 +155,7 @@ SDK = {
     "documents.persona_erasure": refused("USER-own"),
     "documents.erase": refused("USER"),
     "documents.erasure": refused("USER"),
+    "documents.readmit": refused("USER"),
 }
 SDK_OTHERS = {
     "the application's own state": "sidecar.barrier sidecar.counter sidecar.election sidecar.lock",
@@ -202,6 +204,7 @@ CLI = {
     "documents delete": addressed("notes", "USER"),
     "documents erase": refused("USER"),
     "documents erasure": refused("USER"),
+    "documents readmit": refused("USER"),
 }
 CLI_OTHERS = {
     "an operator's view of a whole collection or store": "documents.list documents.watch documents.backup documents.restore",

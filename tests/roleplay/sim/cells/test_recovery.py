@@ -41,6 +41,7 @@ def test_what_a_restored_source_has_written_while_cut_off_reaches_the_present_ce
 def test_late_writes_follow_their_user_and_lose_to_an_erasure(world, eu, us):
     erased_at = round(time.time()) - 0.5
     eu.note_erasure("ann", erased_at)
+    us.request("POST", "subjects/ann/return")
     us.put("ann")
     entries = [entry("before", erased_at - 1), entry("during", erased_at), entry("after", erased_at + 0.001)]
     eu.call("cells.move.merge", ("ann", Parcel(NOTE, entries, is_first=False)))
