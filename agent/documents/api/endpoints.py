@@ -304,7 +304,7 @@ _SUBJECTS: Final = (
         access=all_documents,
         is_audited=True,
         is_idempotent=True,
-        partition_by=lambda call: "",
+        partition_by=lambda call: call.plan.name.decode(errors="replace"),
     ),
 )
 

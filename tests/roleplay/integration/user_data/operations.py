@@ -163,7 +163,7 @@ SDK_OTHERS = {
     "about the agent": "sidecar.agent_status sidecar.status sidecar.is_ready sidecar.close sidecar.place_user documents.status "
     "documents.bootstrap documents.repair documents.resend documents.resend_remaining documents.retire",
     "only leads to other operations": "sidecar.persona documents.document documents.new_session documents.resume documents.request "
-    "documents.offer_tokens",
+    "documents.offer_tokens persona.since",
 }
 
 # -- adapters, the manager and the CLI

@@ -124,3 +124,13 @@ def test_a_deletion_and_a_return_hold_after_a_move(world, eu, us):
     assert eu.attempt("POST", "personas/mira/messages", greeting, **job)["error"] == "conversation_deleted"
     eu.request("POST", "personas/mira/messages", greeting)
     assert world.holders("Welcome") == {"us"}
+
+
+def test_a_return_that_another_cell_is_told_of_reaches_the_users_home(world, eu, us):
+    us.say("ann/inn", "old life")
+    eu.request("DELETE", "subjects/ann")
+    world.sleep(1)
+    place(eu, "ann", "us")
+    eu.request("POST", "subjects/ann/return")
+    us.put("ann", "new profile")
+    assert eu.get("ann") == "new profile"
