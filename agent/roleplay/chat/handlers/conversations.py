@@ -268,7 +268,7 @@ class ConversationApi:
         persona = persona_name(call)
         check_owner(new.conversation, new.user or new.author)
         addition = MessageAddition(key, persona, new.id or new_id(call), new, self._keep)
-        guards = [partial(addition.refuse_if_deleted, Start.of(call.plan)), addition.find_path]
+        guards = partial(addition.refuse_if_deleted, Start.of(call.plan)), addition.find_path
         message = ConversationWrite(key, addition.edit, addition.subject, addition.selection, guards)
         writer = "" if new.streaming else own_writer(new, persona, new.user)
         commit = partial(self.commit_unless_late, call, message, [new.user or ""], [writer])

@@ -405,8 +405,8 @@ class Scenario:
             assert exported == {write.text for write in messages(self.model.held[name]) if write.user == user}
         copies = [copy for other in self.deployment.stores.values() for copy in other.copies()]
         for user in sorted({event.user for event in self.model.all("erase")}):
-            report = documents.erasure(user, wait_s=30)
-            assert not report.pending, user
+            wait_until(lambda user=user: not documents.erasure(user, wait_s=5).pending, f"every replica to confirm the erasure of {user}")
+            report = documents.erasure(user)
             assert all(copy in str(report.replaced_stores) for copy in copies)
             assert not (copies and report.complete)
         erased = self.model.erased_texts(name)

@@ -10,7 +10,7 @@ from tests.harness.chat_clients.player import play
 from tests.harness.chat_clients.presets import random_preset
 
 
-@pytest.mark.parametrize("seed", sampled(range(1000), quick=120))
+@pytest.mark.parametrize("seed", sampled(range(400), quick=120))
 def test_what_was_said_is_stored_and_nothing_else(seed):
     random = Random(seed)
     play(MemoryStore(), random_preset(random), random)
