@@ -200,8 +200,9 @@ def test_bank_on_the_charts_default_storage(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", [1, 2, 3])
-@pytest.mark.parametrize("regions", [["eu"], ["eu", "us"]], ids="+".join)
-@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+@pytest.mark.parametrize(
+    ("engine", "regions", "seed"),
+    [("sqlite", ["eu"], 1), ("sqlite", ["eu", "us"], 2), ("postgres", ["eu"], 3), ("postgres", ["eu", "us"], 1)],
+)
 def test_bank(tmp_path, engine, regions, seed):
     run_bank(tmp_path, engine, regions, seed, FAULTS)

@@ -338,6 +338,7 @@ class Scenario:
         """In the backup, a document has a time to live that is up, and that has since been removed."""
         self.heal()
         user = self.random.choice(USERS[:-1])
+        self.write(name, user, f"{user}/inn")  # an erased user must return first
         place = f"{user}/save{len(self.model.history)}"
         text = f"secret{len(self.model.history)}x"
         document = self.deployment.clients[name].documents.document(forms.COLLECTION, place)

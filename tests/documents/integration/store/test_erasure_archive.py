@@ -18,6 +18,7 @@ def test_erasure_stays_complete(tmp_path):
     ):
         documents = regions.client("eu").documents
         for _ in range(2):
+            documents.readmit("ann")
             documents.document("saves", "ann").put({"level": 3})
             assert documents.erase("ann").complete
             wait_until(lambda: first.query(RECORDS) == [(0,)], "the record to be archived")
