@@ -14,13 +14,12 @@ from msgspec import Raw, Struct
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from agent.documents.api.subjects import ErasurePart
+from agent.documents.api.subjects import ErasurePart, SubjectQuery
 from agent.documents.erasure.records import is_replay, requests_of
-from agent.documents.interface.jobs import Replica
+from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES
-from agent.documents.replication.core.partitions import partition_of
 from agent.documents.residency import CELL_UNAVAILABLE
 from agent.roleplay.cells.cell import Cell
 from agent.roleplay.cells.directory.census import Census
@@ -65,7 +64,7 @@ class _Gathered(Struct, frozen=True, array_like=True):
 
 
 _GATHER: Final = Operation("cells.gather", _Gather, _Gathered)
-_JOINED_LATER: Final = Operation("cells.joined_after_erasure", str, bool)
+_JOINED_LATER: Final = Operation("cells.erasures_precede_store", SubjectQuery, list[bool])
 _CHAT_LISTS: Final = ("chats.recent", "chats.search")
 _ByCell = dict[str, _Gathered | ApiError]
 
@@ -89,10 +88,14 @@ def _unconfirmed(by_cell: _ByCell, homes: dict[str, Home], names: set[str]) -> s
     return {name for name, gathered in answers.items() if isinstance(gathered, _Gathered) and name not in gathered.homes}
 
 
-def _has_joined_after_erasure(subject: str, replica: Replica) -> bool:
-    """Return whether the store knows of a subject's erasures only because the subject has arrived since."""
-    requests = requests_of(replica.document(DocumentKey(ERASURES, subject)))
-    return bool(requests) and all(is_replay(entry) and one.time < replica.store.created for entry, one in requests)
+def _precede_the_store(subject: str, replicas: list[Replica]) -> list[bool]:
+    """Return, for each erasure of the subject in these partitions, whether it is known only because data has arrived since."""
+    key = DocumentKey(ERASURES, subject)
+    return [
+        is_replay(entry) and request.time < replica.store.created
+        for replica in replicas
+        for entry, request in requests_of(replica.document(key))
+    ]
 
 
 class Gathering:
@@ -326,15 +329,18 @@ class Gathering:
         return _Gathered(encoded, homes | departures, is_behind, set(departures.items()), has_detached, has_lost)
 
     async def _has_joined_later(self, subject: str, deadline: float) -> bool:
+        """A group chat brings its authors' erasures to its own partition, so all partitions are asked."""
+        cell = self._cell
         try:
-            return await self._cell.call_here(partition_of(subject), _JOINED_LATER, subject, deadline)
+            shares = await cell.forwarder.scatter(cell.service.partitions, _JOINED_LATER, partial(SubjectQuery, subject=subject), deadline)
         except ApiError as error:
             if error.code != "not_implemented":
                 raise
-        return False  # the owner does not have `cells` yet, so there is only this cell
+            return False  # an owner does not have `cells` yet, or runs 0.9
+        return any(shares) and all(map(all, shares))
 
-    async def _joined_later_here(self, subject: str, peer: str) -> bool:
-        return await self._cell.service.on_replica(partition_of(subject), partial(_has_joined_after_erasure, subject))
+    async def _joined_later_here(self, query: SubjectQuery, peer: str) -> list[bool]:
+        return await self._cell.service.on_replicas(query.partitions, partial(_precede_the_store, query.subject), Phase.READ)
 
     async def _has_all_data(self, timeout_s: float) -> bool:
         """Return whether this replica has what the cell's others have written so far, and no name is lost.

@@ -75,12 +75,14 @@ def test_restored_cell_learns_revoked_keys(world, home, has_compared):
     assert restored.request("GET", path)["value"] == {"revoked_at": 2.5}
 
 
-def test_erasure_stays_complete_when_its_user_moves_to_a_later_cell(world, eu):
-    eu.say("ann/1", "secret")
+@pytest.mark.parametrize(("chat", "moved"), [("ann/1", "ann"), ("inn", "inn")])
+def test_erasure_stays_complete_when_its_users_chat_moves_to_a_later_cell(world, eu, chat, moved):
+    eu.say(chat, "secret")
     erase(eu, "ann")
+    eu.say(chat, "new life")
     world.sleep(1)
     added = world.start("us", b"")
-    assert eu.move("ann", "us")["complete"]
+    assert eu.move(moved, "us")["complete"]
     assert [agent.request("GET", "subjects/ann/erasure")["pending"] for agent in (eu, added)] == [[], []]
 
 
