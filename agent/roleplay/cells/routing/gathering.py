@@ -88,6 +88,14 @@ def _unconfirmed(by_cell: _ByCell, homes: dict[str, Home], names: set[str]) -> s
     return {name for name, gathered in answers.items() if isinstance(gathered, _Gathered) and name not in gathered.homes}
 
 
+def _is_waiting_for_request(parts: list[ErasurePart]) -> bool:
+    """Return whether a cell knows of an erasure and has nothing to remove, but cannot confirm it."""
+    is_known = any(part.is_known for part in parts)
+    is_removing = any(part.is_removing for part in parts)
+    is_confirmed = all(part.is_done and not part.pending for part in parts)
+    return is_known and not is_removing and not is_confirmed
+
+
 def _precede_the_store(subject: str, replicas: list[Replica]) -> list[bool]:
     """Return, for each erasure of the subject in these partitions, whether it is known only because data has arrived since."""
     key = DocumentKey(ERASURES, subject)
@@ -302,10 +310,9 @@ class Gathering:
         operation, _ = cell.forwarder.handler_of(request.operation)
         query = operation.decode_query(request.query)
         parts = await cell.forwarder.scatter(cell.service.partitions, operation, lambda share: replace(query, partitions=share), deadline)
-        if request.operation == CHECK_ERASURE and not any(part.is_removing for part in parts):
-            subject = query.subject
-            if await self._has_joined_later(subject, deadline):  # its other partitions never get the erasure
-                parts = [replace(part, is_known=True, is_done=True, pending=[]) for part in parts]
+        is_waiting = request.operation == CHECK_ERASURE and _is_waiting_for_request(parts)
+        if is_waiting and await self._has_joined_later(query.subject, deadline):  # its other partitions never get the erasure
+            parts = [replace(part, is_known=True, is_done=True, pending=[]) for part in parts]
         named = set(request.names)
 
         def note(name: str) -> bool:
@@ -337,7 +344,8 @@ class Gathering:
             if error.code != "not_implemented":
                 raise
             return False  # an owner does not have `cells` yet, or runs 0.9
-        return any(shares) and all(map(all, shares))
+        verdicts = [verdict for share in shares for verdict in share]
+        return bool(verdicts) and all(verdicts)
 
     async def _joined_later_here(self, query: SubjectQuery, peer: str) -> list[bool]:
         return await self._cell.service.on_replicas(query.partitions, partial(_precede_the_store, query.subject), Phase.READ)

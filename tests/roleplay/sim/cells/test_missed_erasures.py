@@ -75,11 +75,12 @@ def test_restored_cell_learns_revoked_keys(world, home, has_compared):
     assert restored.request("GET", path)["value"] == {"revoked_at": 2.5}
 
 
-@pytest.mark.parametrize(("chat", "moved"), [("ann/1", "ann"), ("inn", "inn")])
-def test_erasure_stays_complete_when_its_users_chat_moves_to_a_later_cell(world, eu, chat, moved):
+@pytest.mark.parametrize(("chat", "moved", "has_returned"), [("ann/1", "ann", False), ("ann/1", "ann", True), ("inn", "inn", True)])
+def test_erasure_stays_complete_when_its_users_chat_moves_to_a_later_cell(world, eu, chat, moved, has_returned):
     eu.say(chat, "secret")
     erase(eu, "ann")
-    eu.say(chat, "new life")
+    if has_returned:
+        eu.say(chat, "new life")
     world.sleep(1)
     added = world.start("us", b"")
     assert eu.move(moved, "us")["complete"]
