@@ -42,10 +42,6 @@ class _Rule:
         if _SPACE in pair or _COMMA in pair or _SEMICOLON in pair or _TAB in pair:
             # Some servers end a cookie there, so this pair could hide a session.
             return not self._patterns or any(self._counts_name(name) for name in _POSSIBLE_NAME.findall(pair))
-        return self.counts_plain(pair)
-
-    def counts_plain(self, pair: bytes) -> bool:
-        """Like `counts`, for a pair that has no separator in it."""
         for index in range(len(pair)):  # compiled, this is faster than `partition`
             if pair[index] == _EQUALS:
                 return self._counts_name(pair[:index])
@@ -76,8 +72,4 @@ def credential_cookies(header: bytes, session_cookies: tuple[str, ...]) -> list[
     if rule is None:
         rule = _Rule(session_cookies)
         _rules[session_cookies] = rule
-    pairs = header.split(b"; ")
-    separator_bytes = len(header) - len(header.translate(None, b";, \t"))
-    if separator_bytes == 2 * (len(pairs) - 1):  # as browsers send it, so no pair needs a search for others
-        return [pair for pair in pairs if rule.counts_plain(pair)]
-    return [pair for pair in pairs if rule.counts(pair)]
+    return [pair for pair in header.split(b"; ") if rule.counts(pair)]
