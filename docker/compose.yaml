@@ -354,7 +354,7 @@ services:
 
   prometheus:
     image: prom/prometheus:v3.1.0
-    command: [--config.file=/etc/prometheus/prometheus.yaml, --storage.tsdb.path=/prometheus]
+    command: [--config.file=/etc/prometheus/prometheus.yaml, --storage.tsdb.path=/prometheus, --storage.tsdb.retention.time=31d]
     volumes:
       - ./prometheus.yaml:/etc/prometheus/prometheus.yaml:ro
       - ../charts/pilotfish/files/rules:/etc/prometheus/rules:ro

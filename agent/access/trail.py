@@ -186,7 +186,7 @@ class AuditTrail:
         message, backoff = self._message(batch), Backoff(*RETRY_S)
         while True:
             await self._receiver.wait_until_due()
-            status = await self._receiver.send(message)
+            status = (await self._receiver.send(message)).status
             if is_accepted(status):
                 return
             if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and len(batch) > 1:

@@ -785,7 +785,7 @@ class Exchange(Reply):
         if is_exported and path.tracer is not None:
             target = self.plan.target
             route, is_https = target.route if target is not None else "", self.connection.is_https(self.policy)
-            path.tracer.end(record, self.connection.client, self.listener_context.kind, route, self.bytes_out, is_https)
+            path.tracer.end(record, self.connection.client, self.listener_context.kind, route, self.bytes_out, is_https, path.headers)
         if not self.explain_requested:
             return
         transport = self.connection.transport

@@ -107,8 +107,8 @@ _SLO: Final = (
         f"pilotfish:availability:ratio_30d < pilotfish:availability:objective and pilotfish:failures:increase_30d >= {FAILURES_MIN}",
         "{1h}",
         "ticket",
-        REQUESTS + " have a 30-day availability of {{ $value | humanizePercentage }}, below the objective",
-        "The 30-day error budget is exhausted, even if the service is healthy now.",
+        REQUESTS + " have an availability of {{ $value | humanizePercentage }} over up to 30 days, below the objective",
+        "The error budget is exhausted, even if the service is healthy now. It covers as much of 30 days as Prometheus has kept.",
         ("Find the outages on the services dashboard.", "Consider postponing risky changes until the budget recovers."),
     ),
 )

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 SCHEMA_VERSION: Final = 39
 """The dashboard schema of Grafana 10 and later."""
@@ -11,6 +11,17 @@ HEIGHT: Final = 8
 STAT_HEIGHT: Final = 4
 SOURCE: Final = {"type": "prometheus", "uid": "${source}"}
 REQUESTS: Final = "pilotfish_request_duration_seconds"
+MIN_STEP: Final = "1m"
+"""Prometheus's default scrape interval. Grafana assumes 15 s, and its `$__rate_interval` would then hold only one sample."""
+PLAIN: Final = "text"
+"""Grafana's colour for a value that is neither good nor bad."""
+
+
+class Threshold(NamedTuple):
+    """A tile's colour from this value upwards. None stands for minus infinity."""
+
+    value: float | None
+    color: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,8 +31,9 @@ class Panel:
     title: str
     queries: tuple[tuple[str, str], ...]
     unit: str = "short"
-    kind: Literal["timeseries", "stat", "table"] = "timeseries"
+    kind: Literal["timeseries", "stat"] = "timeseries"
     about: str = ""
+    thresholds: tuple[Threshold, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +51,9 @@ def line(title: str, expr: str, legend: str = "", unit: str = "short", about: st
     return Panel(title, ((expr, legend),), unit, "timeseries", about)
 
 
-def stat(title: str, expr: str, unit: str = "short") -> Panel:
-    """A single value with a sparkline."""
-    return Panel(title, ((expr, ""),), unit, "stat")
+def stat(title: str, expr: str, unit: str = "short", thresholds: tuple[Threshold, ...] = (), legend: str = "") -> Panel:
+    """A tile with the present value. Without thresholds it has no colour."""
+    return Panel(title, ((expr, legend),), unit, "stat", thresholds=thresholds or (Threshold(None, PLAIN),))
 
 
 def rate(metric: str, by: str, labels: str = "") -> str:
@@ -84,26 +96,54 @@ def _p99(title: str, metric: str, by: str, labels: str = "") -> Panel:
     return line(title, f"histogram_quantile(0.99, {buckets})", _legend(by), "s")
 
 
+def _while_scraped(expr: str) -> str:
+    """A rate or recorded value outlives the agents that it describes, whereas their own series end with the first failed scrape."""
+    return f"({expr}) and on () count({REQUESTS}_count{{{_SERVICE}}})"
+
+
+_UP: Final = 'up{job=~".*pilotfish.*"}'
+_BUDGET_LEFT: Final = f"min(1 - (1 - pilotfish:availability:ratio_30d{{{_SERVICE}}}) / (1 - pilotfish:availability:objective))"
+_WITH_DAYS: Final = '+ on () group_left (days) 0 * count_values("days", round(max(pilotfish:history:days_30d), 0.1))'
 FLEET: Final = Dashboard(
     "fleet",
     "Pilotfish: fleet",
     {
-        "Overview": (
-            stat("Agents up", 'sum(up{job=~".*pilotfish.*"})'),
-            stat("Egress request rate", f'sum(rate({REQUESTS}_count{{{_WORKLOAD},service!~"{_INBOUND}"}}[$__rate_interval]))', "reqps"),
-            stat("Highest error ratio", f"max(pilotfish:errors:ratio_5m{{{_SERVICE}}})", "percentunit"),
+        "Health": (
+            stat("Agents down", f"sum(1 - {_UP})", thresholds=(Threshold(None, PLAIN), Threshold(0, "green"), Threshold(1, "red"))),
             stat(
-                "Served from cache",
-                f'sum(rate({REQUESTS}_count{{{_SERVICE},outcome=~"hit|stale|revalidated|shared"}}[$__rate_interval])) '
-                f"/ sum(rate({REQUESTS}_count{{{_SERVICE}}}[$__rate_interval]))",
+                "Coordinator has a leader",
+                "max(pilotfish_coordinator_has_leader)",
+                thresholds=(Threshold(None, "red"), Threshold(1, "green")),
+            ),
+            stat(
+                "Highest error ratio",
+                _while_scraped(f"max(pilotfish:errors:ratio_5m{{{_SERVICE}}})"),
                 "percentunit",
+                (Threshold(None, PLAIN), Threshold(0, "green"), Threshold(0.001, "orange"), Threshold(0.01, "red")),
             ),
             stat(
                 "Error budget left (30 days)",
-                f"min(1 - (1 - pilotfish:availability:ratio_30d{{{_SERVICE}}}) / (1 - pilotfish:availability:objective))",
+                _while_scraped(f"{_BUDGET_LEFT} {_WITH_DAYS}"),
+                "percentunit",
+                (Threshold(None, "red"), Threshold(0.001, "orange"), Threshold(0.25, "green")),
+                "{{days}} days recorded",
+            ),
+        ),
+        "Overview": (
+            stat("Agents up", f"sum({_UP})"),
+            stat(
+                "Egress request rate",
+                _while_scraped(f'sum(rate({REQUESTS}_count{{{_WORKLOAD},service!~"{_INBOUND}"}}[$__rate_interval]))'),
+                "reqps",
+            ),
+            stat(
+                "Served from cache",
+                _while_scraped(
+                    f'(sum(rate({REQUESTS}_count{{{_SERVICE},outcome=~"hit|stale|revalidated|shared"}}[$__rate_interval])) or vector(0)) '
+                    f"/ (sum(rate({REQUESTS}_count{{{_SERVICE}}}[$__rate_interval])) > 0)"
+                ),
                 "percentunit",
             ),
-            stat("Coordinator has a leader", "max(pilotfish_coordinator_has_leader)"),
         ),
         "Traffic": (
             _by_workload("Requests by service", f"{REQUESTS}_count", "service", "reqps"),
@@ -136,7 +176,13 @@ SERVICES: Final = Dashboard(
                 "percentunit",
             ),
             _by_workload("Failures", "pilotfish_requests_failed_total", "service, reason", "reqps"),
-            line("Availability (30 days)", f"pilotfish:availability:ratio_30d{{{_SERVICE}}}", _SERVICE_LEGEND, "percentunit"),
+            line(
+                "Availability (up to 30 days)",
+                f"pilotfish:availability:ratio_30d{{{_SERVICE}}}",
+                _SERVICE_LEGEND,
+                "percentunit",
+                "Over as much of the last 30 days as Prometheus has kept. The fleet dashboard's error budget shows how much that is",
+            ),
             _by_workload(
                 "Agent-generated responses",
                 "pilotfish_local_responses_total",
@@ -438,10 +484,7 @@ def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dic
             "description": panel.about,
             "datasource": SOURCE,
             "gridPos": {"x": place * width, "y": top, "w": width, "h": height},
-            "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
-            "options": {"legend": {"displayMode": "list", "placement": "bottom"}, "tooltip": {"mode": "multi", "sort": "desc"}}
-            if panel.kind == "timeseries"
-            else {"reduceOptions": {"calcs": ["lastNotNull"]}, "graphMode": "area"},
+            **(_tile_display(panel) if panel.kind == "stat" else _graph_display(panel)),
             "targets": [
                 {
                     "refId": chr(65 + number),
@@ -449,9 +492,35 @@ def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dic
                     "expr": expr,
                     "legendFormat": legend or "__auto",
                     "exemplar": "_bucket" in expr,
+                    "interval": MIN_STEP,
+                    "instant": panel.kind == "stat",
+                    "range": panel.kind != "stat",
                 }
                 for number, (expr, legend) in enumerate(panel.queries)
             ],
         }
         for place, panel in enumerate(row)
     ]
+
+
+def _graph_display(panel: Panel) -> dict[str, Any]:
+    return {
+        "fieldConfig": {"defaults": {"unit": panel.unit, "min": 0}, "overrides": []},
+        "options": {"legend": {"displayMode": "list", "placement": "bottom"}, "tooltip": {"mode": "multi", "sort": "desc"}},
+    }
+
+
+def _tile_display(panel: Panel) -> dict[str, Any]:
+    """Grafana's defaults are green up to 80 and red above, and give a missing value the lowest threshold's colour."""
+    no_data = {"type": "special", "options": {"match": "null+nan", "result": {"text": "No data", "color": PLAIN}}}
+    defaults = {
+        "unit": panel.unit,
+        "color": {"mode": "thresholds"},
+        "thresholds": {"mode": "absolute", "steps": [threshold._asdict() for threshold in panel.thresholds]},
+        "mappings": [no_data],
+    }
+    has_legend = any(legend for _, legend in panel.queries)
+    return {
+        "fieldConfig": {"defaults": defaults, "overrides": []},
+        "options": {"reduceOptions": {"calcs": ["last"]}, "graphMode": "none", "textMode": "value_and_name" if has_legend else "value"},
+    }

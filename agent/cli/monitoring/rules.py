@@ -89,6 +89,8 @@ RECORDED: Final[dict[str, str]] = {
     f'/ (sum by ({SERVICE}) (rate({_COUNT}{{outcome=~"{_CACHED}|miss"}}[{{5m}}])) > 0)',
     **{f"pilotfish:errors:ratio_{window}": _error_ratio(window) for window in WINDOWS},
     "pilotfish:availability:ratio_30d": f"1 - {_error_ratio('30d')}",
+    # Prometheus keeps 15 days by default, and records nothing while it is stopped.
+    "pilotfish:history:days_30d": f"count_over_time(pilotfish:objective[{{30d}}]) / {_EVALUATIONS_IN_5M} / (24 * 12)",
     # The operator's objective comes first, and then the strictest one that the workload has declared.
     "pilotfish:availability:objective": f"{_set_by_operator('pilotfish:objective:availability')} or max by ({SERVICE}) "
     "(pilotfish_objective_availability_ratio or (0 * pilotfish:requests:increase_5m + on () group_left () pilotfish:objective))",

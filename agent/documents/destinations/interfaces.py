@@ -38,7 +38,7 @@ class Attempt(NamedTuple):
 
     status: int
     problem: str = ""
-    """For the log, so without credentials or users' data."""
+    """For the log and the destination's status, so without credentials or users' data."""
     pause_s: float = 0.0
     """How long the server has asked the sender to stop."""
 

@@ -19,6 +19,8 @@ _DEFAULTS: Final = {
     "client.id": "pilotfish",
     "enable.idempotence": True,
     "partitioner": "murmur2_random",  # as in the Java client
+    # librdkafka reports a missing topic only after this long, so it must be shorter than a message's life.
+    "topic.metadata.propagation.max.ms": 3000,
 }
 _FIXED: Final = {
     "acks": "all",

@@ -64,8 +64,8 @@ class Receiver:
     def _due_at(self) -> float:
         return max(self._stopped_until, self._resume_at if self._pause_s else 0.0)
 
-    async def send(self, message: Message) -> int:
-        """Make one attempt, and return its status."""
+    async def send(self, message: Message) -> Attempt:
+        """Make one attempt."""
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 attempt = await self._sink.send(message)
@@ -75,7 +75,7 @@ class Receiver:
         self.outcomes["delivered" if is_accepted(attempt.status) else "failed"] += 1
         if not is_accepted(attempt.status):
             self._warn(f"{attempt.problem}; the agent retries")
-        return attempt.status
+        return attempt
 
     def _pace(self, attempt: Attempt) -> None:
         if attempt.pause_s:

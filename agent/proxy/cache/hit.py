@@ -73,5 +73,6 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         path.remember(record, traced)
         if traced and tracer is not None:
             tracer.begin(record, wanted=True)
-            tracer.end(record, connection.client, listener_context.kind, policy.target.route, entry.length, connection.is_https(policy))
+            is_https = connection.is_https(policy)
+            tracer.end(record, connection.client, listener_context.kind, policy.target.route, entry.length, is_https, path.headers)
     return True

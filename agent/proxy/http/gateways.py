@@ -32,6 +32,26 @@ def gateway_chain(head: RequestHead, peer: bytes, policy: HeaderPolicy) -> bytes
     return earlier.rstrip() if has_sidecar and (last == peer or _is_loopback(last)) else chain
 
 
+def original_client(head: RequestHead, peer: bytes, policy: HeaderPolicy) -> bytes:
+    """Return the client behind any gateways: the last outsider in X-Forwarded-For, which may have forged the entries before its own."""
+    chain = gateway_chain(head, peer, policy) if may_be_gateway(peer, policy) else b""
+    if not ends_with_client(chain):
+        return peer
+    addresses = [address.strip() for address in chain.split(b",")]
+    for address in reversed(addresses):
+        if _is_outsider(address, policy.trusted_proxies):
+            return address
+    return addresses[0]
+
+
+def is_originally_https(head: RequestHead, peer: bytes, policy: HeaderPolicy, is_https: bool) -> bool:
+    """Whether the client behind any gateways used HTTPS. `is_https` describes the peer's own connection."""
+    claimed = head.get(b"x-forwarded-proto")
+    if is_https or claimed is None or not may_be_gateway(peer, policy):
+        return is_https
+    return claimed.partition(b",")[0].strip().lower() == b"https"
+
+
 def ends_with_client(chain: bytes) -> bool:
     """Whether the chain can stand without the peer. A loopback address would make a remote client look local."""
     last = chain.rpartition(b",")[2].strip()

@@ -5,6 +5,7 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
+from agent.proxy.http.config import HeaderPolicy
 
 _TRACE_PARENT: Final = re.compile(rb"([0-9a-f]{2})-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-[!-~]*)?")
 
@@ -64,6 +65,8 @@ class Trace:
         """The listener kind."""
         self.bytes_out = 0
         self.is_https = False
+        self.headers: HeaderPolicy | None = None
+        """Decides whether the peer in `client` is a gateway, which may describe the real client."""
 
     def identify(self, random_192: int) -> None:
         """Draw the IDs that a span needs. Applications sample by a trace ID's low bits, so each ID gets new ones."""

@@ -3,12 +3,14 @@
 Names and attributes follow OpenTelemetry's HTTP semantic conventions. Custom attributes start with ``pilotfish.``.
 """
 
+import re
 from collections.abc import Callable
 from typing import Final
 
 from agent.core.host_port import host_of, port_of
 from agent.proxy.flags import DOWNSTREAM_CLOSED
 from agent.proxy.http import grpc
+from agent.proxy.http.gateways import is_originally_https, original_client
 from agent.proxy.http.trace import Trace
 from agent.proxy.listener_context import INGRESS
 from agent.proxy.otlp.wire import CLIENT, INTERNAL, REMOTE, REMOTE_KNOWN, SERVER, attribute, event, span
@@ -21,6 +23,9 @@ METHODS: Final = frozenset({b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNE
 """Other methods are reported as `_OTHER`, so that clients cannot create unbounded span names."""
 CLOCK_S: Final = 1e-7
 """Clock readings closer than this count as equal."""
+_SECRET_NAMES: Final = rb"sig|hmac|key|api[-_]?key|AWSAccessKeyId|[\w.-]{0,40}(?:signature|credential|token|secret|password)"
+_SECRET_PARAMETER: Final = re.compile(rb"((?:^|[&;])(?:%b)=)[^&]*" % _SECRET_NAMES, re.IGNORECASE)
+"""Signatures and keys, with which a reader of the span could repeat the request."""
 _ATTEMPT_STEPS: Final = frozenset({"try", "try failed", "response discarded", "response"})
 """Steps that are reported as spans. All others become span events."""
 
@@ -120,8 +125,9 @@ class SpanMaker:
         found.append(attribute("network.protocol.version", "2" if head.http2 else "1.1" if head.minor else "1.0"))
         if record.grpc_status >= 0:
             found.append(attribute("rpc.grpc.status_code", record.grpc_status))
-        if trace.client and is_server:
-            found.append(attribute("client.address", trace.client))
+            found.append(attribute("rpc.status_code", grpc.NAMES[record.grpc_status]))
+        if is_server and trace.headers is not None and (client := original_client(head, trace.client, trace.headers)):
+            found.append(attribute("client.address", client))
         user_agent = head.get(b"user-agent")
         if user_agent and is_server:
             found.append(attribute("user_agent.original", user_agent))
@@ -141,10 +147,14 @@ class SpanMaker:
     def _url(self, record: RequestRecord, trace: Trace, *, is_server: bool) -> list[bytes]:
         head = record.head
         path, mark, query = head.target.partition(b"?")
+        query = _SECRET_PARAMETER.sub(rb"\1REDACTED", query) if self.query else b""
+        is_https = trace.is_https
+        if is_server and trace.headers is not None:
+            is_https = is_originally_https(head, trace.client, trace.headers, is_https)
         host, _, port = head.authority.rpartition(b":")
         if not host or not port.isdigit():
-            host, port = head.authority, b"443" if trace.is_https else b"80"
-        scheme = b"https" if trace.is_https else b"http"
+            host, port = head.authority, b"443" if is_https else b"80"
+        scheme = b"https" if is_https else b"http"
         found = [attribute("server.address", host.strip(b"[]"))]
         if len(port) <= 5:
             found.append(attribute("server.port", int(port)))
@@ -153,7 +163,7 @@ class SpanMaker:
             if mark and self.query:
                 found.append(attribute("url.query", query))
         elif head.method != b"CONNECT":
-            found.append(attribute("url.full", scheme + b"://" + head.authority + (head.target if self.query else path)))
+            found.append(attribute("url.full", scheme + b"://" + head.authority + (path + mark + query if self.query else path)))
         return found
 
     def _attempt_span(

@@ -11,6 +11,7 @@ from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
+from agent.proxy.http.config import HeaderPolicy
 from agent.proxy.http.trace import SAMPLED, Trace, has_trace, trace_of
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S
 from agent.proxy.telemetry.request_record import RequestRecord
@@ -70,7 +71,9 @@ class Tracer:
         trace = record.trace
         return trace is not None and (trace.sampled or (self.errors and record.failure != ""))
 
-    def end(self, record: RequestRecord, client: bytes, kind: int, route: str, bytes_out: int, is_https: bool = False) -> None:
+    def end(
+        self, record: RequestRecord, client: bytes, kind: int, route: str, bytes_out: int, is_https: bool, headers: HeaderPolicy
+    ) -> None:
         """Submit a finished request for export, if the tracer `exports` it."""
         trace = record.trace
         if trace is None or not self.exports(record):
@@ -81,6 +84,7 @@ class Tracer:
         if not trace.sampled:
             trace.identify(self.random.getrandbits(192))
         trace.is_https = is_https
+        trace.headers = headers
         trace.client = client
         trace.kind = kind
         trace.route = route

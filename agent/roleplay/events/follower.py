@@ -22,7 +22,7 @@ from agent.documents.changes.progress import LAPSED_S, Progress
 from agent.documents.crdt.entries import Change
 from agent.documents.damage import readable_version
 from agent.documents.destinations.index_mappings import texts_in
-from agent.documents.destinations.interfaces import IndexUpdate, Message, is_accepted, iso_timestamp
+from agent.documents.destinations.interfaces import Attempt, IndexUpdate, Message, is_accepted, iso_timestamp
 from agent.documents.destinations.receiver import Receiver
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
@@ -101,7 +101,7 @@ class Delivery:
         self.since = time.monotonic()
         self.has_changed = False
         """Since its events were built."""
-        self.request: asyncio.Task[int] | None = None
+        self.request: asyncio.Task[Attempt] | None = None
         """The latest one. Cancelling the delivery leaves it running, because the receiver may process it anyway."""
         self.resends = False
         """Starting from nothing then also includes the messages that were sent before their conversation moved."""
@@ -131,42 +131,42 @@ class Delivery:
                 self.is_failing = True
                 on_failure(error)
             else:
-                self.is_failing = refusal in _CONTENT_REFUSED
+                self.is_failing = refusal is not None and refusal.status in _CONTENT_REFUSED
                 if not remaining:
                     self._delivered.clear()
                     return reached
                 if refusal is None:
                     continue
-                on_failure(f"status {refusal}" if refusal else "no response")
+                on_failure(refusal.problem)
             await asyncio.sleep(backoff.next_s())
 
-    async def _send_fresh(self, remaining: deque[Event], version: dict[str, int], receiver: Receiver) -> int | None:
-        """Send and remove events until they are too old. Returns the status with which the receiver refused one, if it did."""
+    async def _send_fresh(self, remaining: deque[Event], version: dict[str, int], receiver: Receiver) -> Attempt | None:
+        """Send and remove events until they are too old. Returns the attempt that failed, if one did."""
         fresh_until = time.monotonic() + FRESH_S
         while remaining:
             event = remaining[0]
-            status = await self._post(event, version, receiver)
-            if not is_accepted(status):
-                return status
+            attempt = await self._post(event, version, receiver)
+            if not is_accepted(attempt.status):
+                return attempt
             remaining.popleft()
             if time.monotonic() > fresh_until and any(later.messages for later in remaining):
                 break
         return None
 
-    async def _post(self, event: Event, version: dict[str, int], receiver: Receiver) -> int:
-        """Returns the status. An event that is too large for the receiver is sent as smaller ones."""
+    async def _post(self, event: Event, version: dict[str, int], receiver: Receiver) -> Attempt:
+        """An event that is too large for the receiver is sent as smaller ones."""
         update = index_update(event, self.changed_at) if receiver.is_index else None
         message = Message(event.id(receiver.name, version), event.type, event.key, event.body(self.changed_at), update)
         self.request = asyncio.create_task(receiver.send(message))
-        status = await shielded(self.request)
-        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+        attempt = await shielded(self.request)
+        if attempt.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             for smaller in event.smaller():
-                status = await self._post(smaller, version, receiver)
-                if not is_accepted(status):
+                attempt = await self._post(smaller, version, receiver)
+                if not is_accepted(attempt.status):
                     break
-        if is_accepted(status):
+        if is_accepted(attempt.status):
             self._delivered.update(map(digest_of, event.messages))
-        return status
+        return attempt
 
 
 class Sent(NamedTuple):

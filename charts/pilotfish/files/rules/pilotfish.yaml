@@ -55,6 +55,8 @@ groups:
     expr: clamp_max(pilotfish:failures:increase_3d / (pilotfish:requests:increase_3d > 0), 1)
   - record: pilotfish:availability:ratio_30d
     expr: 1 - clamp_max(pilotfish:failures:increase_30d / (pilotfish:requests:increase_30d > 0), 1)
+  - record: pilotfish:history:days_30d
+    expr: count_over_time(pilotfish:objective[30d]) / scalar(max(count_over_time(pilotfish:objective[5m]))) / (24 * 12)
   - record: pilotfish:availability:objective
     expr: (0 * pilotfish:requests:increase_5m{service=~"application|inbound"} + on (workload) group_left () label_replace(topk by (service) (1, pilotfish:objective:availability), "workload", "$1", "service", "(.*)")) or on (job, namespace, workload, service) (0 * pilotfish:requests:increase_5m + on (service) group_left () topk by (service) (1, pilotfish:objective:availability)) or max by (job, namespace, workload, service) (pilotfish_objective_availability_ratio or (0 * pilotfish:requests:increase_5m + on () group_left () pilotfish:objective))
   - record: pilotfish:latency:objective_by_bound
@@ -137,8 +139,8 @@ groups:
     labels:
       severity: ticket
     annotations:
-      summary: '{{ if $labels.workload }}{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.workload }}: {{ else if $labels.namespace }}{{ $labels.namespace }}: {{ end }}{{ if eq $labels.service "application" "inbound" }}Inbound requests{{ else }}Calls to {{ $labels.service }}{{ end }} have a 30-day availability of {{ $value | humanizePercentage }}, below the objective'
-      description: The 30-day error budget is exhausted, even if the service is healthy now. Find the outages on the services dashboard. Consider postponing risky changes until the budget recovers.
+      summary: '{{ if $labels.workload }}{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.workload }}: {{ else if $labels.namespace }}{{ $labels.namespace }}: {{ end }}{{ if eq $labels.service "application" "inbound" }}Inbound requests{{ else }}Calls to {{ $labels.service }}{{ end }} have an availability of {{ $value | humanizePercentage }} over up to 30 days, below the objective'
+      description: The error budget is exhausted, even if the service is healthy now. It covers as much of 30 days as Prometheus has kept. Find the outages on the services dashboard. Consider postponing risky changes until the budget recovers.
       runbook_url: docs/operations/alerts.md#pilotfishavailabilitybelowobjective
 - name: pilotfish-failures
   rules:

@@ -14,9 +14,10 @@ import yaml
 from agent.app.reference import CATALOGUE
 from agent.cli.monitoring.alerts import chapters
 from agent.cli.monitoring.budget import LatencyObjective, Objective, parse_objectives
-from agent.cli.monitoring.dashboards import DASHBOARDS, model
+from agent.cli.monitoring.dashboards import DASHBOARDS, FLEET, model
 from agent.cli.monitoring.rules import RECORDED, rules, timed
 from agent.framework.metrics import COUNTER, HISTOGRAM, INFO
+from tests.harness.telemetry.grafana import color_of, expanded, tile_panels
 
 ROOT = Path(__file__).resolve().parents[4]
 FILES = ROOT / "charts" / "pilotfish" / "files"
@@ -363,6 +364,43 @@ def test_a_first_sample_counts_unless_it_may_be_old(tmp_path: Path, up: str, sta
         "interval": "1m",
         "input_series": [{"series": series, "values": values} for series, values in inputs.items()],
         "promql_expr_test": [{"expr": "+1 * pilotfish:failures:increase_5m", "eval_time": "59m", "exp_samples": expected}],
+    }
+    (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}), encoding="utf-8")
+    tested = subprocess.run(["promtool", "test", "rules", "cases.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert tested.returncode == 0, tested.stdout + tested.stderr
+
+
+@pytest.mark.parametrize(
+    ("title", "colors"),
+    [
+        ("Agents up", {0: "text", 100: "text"}),
+        ("Egress request rate", {1000: "text"}),
+        ("Agents down", {0: "green", 1: "red"}),
+        ("Coordinator has a leader", {0: "red", 1: "green"}),
+        ("Highest error ratio", {0: "green", 0.005: "orange", 1: "red"}),
+        ("Error budget left (30 days)", {-3: "red", 0: "red", 0.1: "orange", 1: "green"}),
+    ],
+)
+def test_a_tiles_color_means_good_or_bad(title: str, colors: dict[float, str]) -> None:
+    panel = tile_panels(FLEET)[title]
+    assert {value: color_of(panel, value) for value in (*colors, None)} == {**colors, None: "text"}
+
+
+@pytest.mark.slow
+@needs_promtool
+def test_panels_have_data_with_prometheus_defaults(tmp_path: Path) -> None:
+    """One scrape a minute, and less than 30 days of history."""
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules(Objective())), encoding="utf-8")
+    queries = {panel["title"]: f"round({expanded(panel['targets'][0])})" for panel in model(FLEET)["panels"] if "targets" in panel}
+    expected = {
+        "Requests by service": {"labels": '{service="web"}', "value": 10},
+        "Served from cache": {"labels": "{}", "value": 0},
+        "Error budget left (30 days)": {"labels": '{days="0.2"}', "value": 1},
+    }
+    case = {
+        "interval": "1m",
+        "input_series": [{"series": COUNT % ("miss", "2xx"), "values": "0+600x290"}],
+        "promql_expr_test": [{"expr": queries[title], "eval_time": "288m30s", "exp_samples": [one]} for title, one in expected.items()],
     }
     (tmp_path / "cases.yaml").write_text(yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": [case]}), encoding="utf-8")
     tested = subprocess.run(["promtool", "test", "rules", "cases.yaml"], cwd=tmp_path, capture_output=True, text=True, check=False)

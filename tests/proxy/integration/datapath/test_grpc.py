@@ -159,6 +159,7 @@ def test_plugins_traces_and_access_log(a, b, tmp_path):
             wait_until(lambda: b.calls == 1, "the mirrored call")
             (span,) = collector.wait(1)
     assert (span.failed, span.tags["rpc.grpc.status_code"], span.tags["network.protocol.version"]) == (True, 13, "2")
+    assert span.tags["rpc.status_code"] == "INTERNAL"
     assert json.loads(log.read_text())["grpc_status"] == "INTERNAL"
 
 

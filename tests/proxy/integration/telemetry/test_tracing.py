@@ -87,6 +87,41 @@ def test_a_request_through_two_agents_is_one_trace() -> None:
             assert parent_of(upstream.requests[0])[1:3] == [spans["outer"].trace, spans["inner"].id]
 
 
+@pytest.mark.parametrize(
+    ("headers", "chain", "expected"),
+    [
+        ({}, "8.8.4.4", ("8.8.4.4", "https")),
+        ({}, "1.1.1.1, 8.8.4.4, 10.0.0.7", ("8.8.4.4", "https")),
+        ({"trusted_proxies": ["8.8.0.0/16"]}, "1.1.1.1, 8.8.4.4", ("1.1.1.1", "https")),
+        ({}, "10.0.0.9, 10.0.0.7", ("10.0.0.9", "https")),
+        ({"trust_forwarded": False}, "8.8.4.4", ("127.0.0.1", "http")),
+    ],
+)
+def test_span_names_the_client_behind_a_gateway(headers: dict[str, Any], chain: str, expected: tuple[str, str]) -> None:
+    with Collector() as collector, Upstream(response("hello")) as upstream:
+        config = config_of(collector, upstream.address) | {"headers": headers, "listen": {"egress": None, "ingress": "127.0.0.1:0"}}
+        config["application"] = config["services"].pop("web")
+        with AgentProcess(config) as agent:
+            host, port = agent.addresses["ingress"][0].split(":")
+            with RawClient((host, int(port))) as client:
+                client.get("/", "web", f"X-Forwarded-For: {chain}", "X-Forwarded-Proto: https")
+            [span] = collector.wait(1)
+    assert (span.tags["client.address"], span.tags["url.scheme"]) == expected
+
+
+def test_exported_query_has_no_signature() -> None:
+    query = "sig={0}&page=2&X-Amz-Signature={0}&x-goog-credential={0}&design=a&access_token={0}"
+    with (
+        Collector() as collector,
+        Upstream(response("hello")) as upstream,
+        AgentProcess(config_of(collector, upstream.address, query=True)) as agent,
+        RawClient(agent.egress) as client,
+    ):
+        client.get("/a?" + query.format("hunter2"), "web")
+        [span] = collector.wait(1)
+    assert span.tags["url.full"] == "http://web/a?" + query.format("REDACTED")
+
+
 def test_retried_attempts_get_their_own_spans() -> None:
     with (
         Collector() as collector,

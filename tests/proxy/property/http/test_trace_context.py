@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.core.http.head import parse_request_head
+from agent.proxy.http.config import HeaderPolicy
 from agent.proxy.http.trace import new_ids, trace_of
 from agent.proxy.otlp import wire
 from agent.proxy.routing.table import RouteTable
@@ -38,7 +39,7 @@ def story_of(values: list[bytes], sample: float = 0.5) -> tuple[RequestRecord, l
     tracer = Tracer(sample, True, offered.append)
     tracer.begin(record)
     record.status, record.failure = 500, "5xx"
-    tracer.end(record, b"::1", 0, "web", 3)
+    tracer.end(record, b"::1", 0, "web", 3, is_https=False, headers=HeaderPolicy())
     return record, offered
 
 

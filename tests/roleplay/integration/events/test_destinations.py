@@ -18,6 +18,7 @@ from agent.documents.destinations.elasticsearch import INDEX_CHECK_S
 from agent.documents.destinations.interfaces import Message
 from pilotfish import Sidecar, Update
 from tests.harness.agent import AgentProcess
+from tests.harness.documents.kafka_broker import TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC, RefusingBroker
 from tests.harness.documents.stores import running_store
 from tests.harness.infrastructure import opensearch, rabbitmq
 from tests.harness.net.addresses import closed_address
@@ -82,6 +83,19 @@ def test_kafka(tmp_path):
 
         urls = f"kafka://{brokers}/changes", f"kafka://{closed_address()}/changes"
         assert check_stream(tmp_path, *urls, received, kafka_options={"message.max.bytes": "20000"}) == "omitted"
+
+
+@pytest.mark.slow
+def test_status_gives_the_brokers_reason(tmp_path):
+    with (
+        RefusingBroker("changes", UNKNOWN_TOPIC) as broker,
+        running_store("sqlite", tmp_path, webhooks=webhooks(f"kafka://{broker.address}/changes")) as store,
+        Sidecar(store.api, timeout_s=30) as sidecar,
+    ):
+        sidecar.documents.document("notes", "first").put({})
+        wait_until(lambda: "Unknown topic" in str(sidecar.documents.status()), "the missing topic to be named")
+        broker.error = TOPIC_AUTHORIZATION_FAILED
+        wait_until(lambda: "Topic authorization failed" in str(sidecar.documents.status()), "the producer to ask again")
 
 
 @pytest.mark.slow
