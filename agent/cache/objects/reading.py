@@ -140,10 +140,11 @@ class Reader:
             found = None
         own = namespace.items.get(key)
         if own is not None and (found is None or _supersedes(own.record, found)):
-            if found is None and not degraded and self._orphaned(own, asked[1]):
+            tiers_have_none = found is None or found.floor  # a floor does not tell that its version is still the newest
+            if tiers_have_none and not degraded and self._orphaned(own, asked[1]):
                 self.store.remove(own)
                 return ReadResult(MISS)
-            return self.own(own, found is not None, degraded)
+            return self.own(own, not tiers_have_none, degraded)
         if found is None or found.tombstone:
             if own is not None and found is not None:
                 self.store.supersede(namespace, key, found.version)  # without an invalidation channel, this reveals deletions

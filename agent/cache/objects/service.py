@@ -39,8 +39,9 @@ from agent.cache.objects.responses import HotListing, Objects, TierQueue
 from agent.cache.objects.stats import ObjectStats
 from agent.cache.objects.tier_selector import TierSelector
 from agent.cache.objects.write_behind import WriteBehindQueue
-from agent.cache.objects.writing import TOMBSTONE_MS, Writer
+from agent.cache.objects.writing import Writer
 from agent.cache.redis.interfaces import Key, Purge, Tier
+from agent.cache.redis.layout import TOMBSTONE_MS
 from agent.core.clocks.hybrid import mark_if_ahead, physical_ms
 from agent.runtime.shielding import shielded
 from agent.runtime.task_set import TaskSet

@@ -21,10 +21,9 @@ from agent.cache.objects.put_request import STAMPS_MAX, Expect, PutRequest, Writ
 from agent.cache.objects.stats import ObjectStats
 from agent.cache.objects.write_behind import WriteBehindQueue
 from agent.cache.redis.interfaces import ABSENT, Absent, Key, Mismatch, Older, Tier, TierError
+from agent.cache.redis.layout import TOMBSTONE_MS
 from agent.core.clocks.hybrid import ClockTooFarAheadError, HybridClock, mark_if_ahead
 
-TOMBSTONE_MS: Final = 600_000
-"""How long a deletion is remembered, so that a delayed older write cannot undo it. It exceeds the time that a write can be in flight."""
 DIFFERS: Final = "the object does not have the expected version"
 Newest = Callable[[Namespace, Key, Sequence[Tier]], Awaitable[tuple[Record | None, str]]]
 """Returns the newest valid record in these tiers and its layer."""

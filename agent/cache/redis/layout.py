@@ -24,6 +24,8 @@ TOMBSTONE: Final = 0x01
 LEASE_MAGIC: Final = 0xD1
 LEASE_MS_MAX: Final = 600_000
 """A lease that expires further ahead is ignored: it is foreign data or the result of a clock jump."""
+TOMBSTONE_MS: Final = 600_000
+"""How long a deletion is remembered, so that a delayed older write cannot undo it. It exceeds the time that a write can be in flight."""
 FLAGS_AT: Final = 2
 STAMP_AT: Final = 4
 STAMP_BYTES: Final = 8

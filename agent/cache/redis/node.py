@@ -12,8 +12,8 @@ from agent.cache.redis.config import TierConfig
 from agent.cache.redis.connect import connect, renew_logins
 from agent.cache.redis.connection import Argument, Connection, Reply
 from agent.cache.redis.interfaces import Key, Reason, TierError
-from agent.cache.redis.layout import KeyLayout
-from agent.cache.redis.scripts import Script
+from agent.cache.redis.layout import TOMBSTONE_MS, KeyLayout
+from agent.cache.redis.scripts import TO_FLOOR, Script
 from agent.cache.redis.tracking import Tracker
 from agent.runtime.shielding import shielded
 
@@ -51,7 +51,7 @@ START: Final = b"0"
 
 
 class NodeSweep:
-    """Unlinks one node's records that `wanted` selects. `on_error` gets a rejected command and its error."""
+    """Removes one node's records that `wanted` selects. `on_error` gets a rejected command and its error."""
 
     def __init__(self, names: KeyLayout, wanted: Callable[[Key], bool], on_error: Callable[[str, str], object]) -> None:
         self.count = 0
@@ -64,17 +64,20 @@ class NodeSweep:
     async def step(self, connection: Connection) -> bool:
         """Sweep some keys, and return whether more remain. Raises TierError."""
         matching = await self.find(connection)
-        for result in await asyncio.gather(*(self._call(connection, "UNLINK", name) for name in matching), return_exceptions=True):
+        for result in await asyncio.gather(*(self._remove(connection, name) for name in matching), return_exceptions=True):
             if isinstance(result, BaseException):  # the key may have moved, so the sweep must be repeated
                 raise result
         self.count += len(matching)
         return not self.is_done
 
     async def find(self, connection: Connection) -> list[bytes]:
-        """Return the selected records among the next keys, without unlinking them. Raises TierError."""
+        """Return the selected records among the next keys, without removing them. Raises TierError."""
         self._cursor, names = await self._call(connection, "SCAN", self._cursor, "COUNT", SCAN_COUNT)
         self.is_done = self._cursor == START
         return [name for name in names if (key := self._names.key(name)) is not None and self._wanted(key)]
+
+    async def _remove(self, connection: Connection, name: bytes) -> None:
+        await self._call(connection, "UNLINK", name)
 
     async def _call(self, connection: Connection, command: str, *arguments: Argument) -> Reply:
         reply = await connection.call(command, *arguments, timeout_s=STEP_TIMEOUT_S)
@@ -84,12 +87,19 @@ class NodeSweep:
         return reply
 
 
+class _RestoredSweep(NodeSweep):
+    """Leaves a version floor in each record's place. Without it, an older write that an agent has queued would become the key's value."""
+
+    async def _remove(self, connection: Connection, name: bytes) -> None:
+        await self._call(connection, "EVAL", TO_FLOOR.text, 1, name, TOMBSTONE_MS)
+
+
 async def remove_restored_records(connection: Connection, config: TierConfig) -> None:
     """Remove the records that a Redis server has loaded from disk, before an agent reads any.
 
     A snapshot lacks the deletes and purges since it was taken, and no running agent need remember them. So each new connection checks
     whether the server's current run has been swept. The mark is a script in the server's script cache. Unlike a key, it ends with the
-    process, is not evicted for lack of memory, and belongs to one node of a cluster. Return once the server has no record from before its
+    process, is not evicted for lack of memory, and belongs to one node of a cluster. Return once the server has no value from before its
     start. Raises TierError.
     """
     info = await _info(connection, config.connect_timeout)
@@ -98,7 +108,7 @@ async def remove_restored_records(connection: Connection, config: TierConfig) ->
     if not may_be_restored(info):
         return
     mark = Script(f"return 1 -- swept {info['run_id']} {config.database} {config.prefix.encode().hex()}")
-    sweep = NodeSweep(KeyLayout(config.prefix), lambda key: True, lambda command, error: None)
+    sweep = _RestoredSweep(KeyLayout(config.prefix), lambda key: True, lambda command, error: None)
     while await _needs_sweep(connection, mark, config.connect_timeout):  # another agent may finish first
         if not await sweep.step(connection):
             await connection.call("EVAL", mark.text, 0, timeout_s=config.connect_timeout)

@@ -134,6 +134,17 @@ if reply.err and not string.find(reply.err, 'OOM') then return reply end
 return 1
 """
 
+_TO_FLOOR: Final = """
+local record = record_in(redis.call('GET', KEYS[1]))
+redis.call('DEL', KEYS[1]) -- first, so that a full server accepts the SET
+if not whole(record) then return 0 end
+local times_end = 14 + struct.unpack('>I2', record, 13) + 28
+local floor = string.sub(record, 1, 2) .. string.char(5) .. string.sub(record, 4, times_end) .. string.char(0, 0, 0)
+redis.call('SET', KEYS[1], floor, 'PX', ARGV[1])
+return 1
+"""
+"""Replaces a record with a version floor (`agent.cache.objects.core.record`): its version and times, without a type, tags or a value."""
+
 
 def wall_ms() -> int:
     return int(time() * 1000)
@@ -152,4 +163,5 @@ PUT: Final = Script(_COMMON + NOW + _PUT)
 RELEASE: Final = Script(_COMMON + _RELEASE)
 RENEW: Final = Script(_COMMON + NOW + _RENEW)
 RISE: Final = Script(_RISE)
+TO_FLOOR: Final = Script(_COMMON + _TO_FLOOR)
 NOW_AND_VALUE: Final = Script(NOW + "return {now_ms(0), redis.call('GET', KEYS[1]) or ''}")

@@ -13,6 +13,7 @@ from agent.cache.redis.tier import RedisTier
 from agent.core.clocks.hybrid import make
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
+from tests.harness.net.slow_link import SlowLink
 from tests.harness.process.wallclock import COMPILER, WallClocks
 from tests.harness.redis.servers import RedisServer
 from tests.harness.shared_cache.agents import with_tiers
@@ -90,6 +91,52 @@ def test_a_snapshot_revives_nothing_and_is_swept_only_once():
         with sessions_on(redis) as sessions:
             assert sessions.get("new").value == "logged in"
         assert redis.cli("GET", "another program's") == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("later", ["put", "delete"])
+def test_a_queued_write_does_not_replace_a_later_one_after_a_restart(later):
+    with (
+        RedisServer() as redis,
+        SlowLink((redis.host, redis.port)) as link,
+        agent_on(link) as agent,
+        Sidecar(with_tiers(agent).addresses["api"][0]) as cut_off,
+    ):
+        link.refuse()
+        for key in ("replaced", "untouched"):
+            cut_off.objects.namespace("sessions").put(key, "earlier")
+        assert agent.metric("pilotfish_object_queued") == 2
+        with sessions_on(redis) as sessions:
+            sessions.put("replaced", "later") if later == "put" else sessions.delete("replaced")
+        redis.cli("SAVE")
+        redis.restart()
+        link.accept()
+        wait_until(lambda: agent.metric("pilotfish_object_queued") == 0, "the queue to drain")
+        with sessions_on(redis) as sessions:
+            assert sessions.get("replaced") is None
+            assert sessions.get("untouched").value == "earlier"
+            assert sessions.get_or_load("replaced", lambda: "loaded") == "loaded"
+            assert sessions.get("replaced").value == "loaded"
+
+
+@pytest.mark.slow
+def test_a_snapshot_does_not_confirm_the_copy_of_an_agent_that_missed_a_delete():
+    with (
+        RedisServer() as redis,
+        SlowLink((redis.host, redis.port)) as link,
+        agent_on(link) as agent,
+        Sidecar(with_tiers(agent).addresses["api"][0]) as cut_off,
+    ):
+        cut_off.objects.namespace("sessions").put("deleted", "logged in")
+        redis.cli("SAVE")
+        link.refuse()
+        with sessions_on(redis) as sessions:
+            sessions.delete("deleted")
+            redis.restart()
+        wait_until(lambda: cut_off.objects.namespace("sessions").get("deleted") is None, "the copy to pass its horizon")
+        link.accept()
+        wait_until(lambda: not cut_off.objects.namespace("sessions").put("other", 1).degraded, "Redis to be back")
+        assert cut_off.objects.namespace("sessions").get("deleted") is None
 
 
 @pytest.mark.slow
