@@ -1,9 +1,10 @@
 """The plugin API: the hooks, their arguments and their return types.
 
 A plugin subclasses `Plugin` and overrides the hooks it needs; the others cost nothing. Hooks must not block. Only `on_request`
-may be `async`; pass other slow work to `Context.background`. See docs/guides/writing-plugins.md.
+and `on_prompt` may be `async`; pass other slow work to `Context.background`. See docs/guides/writing-plugins.md.
 """
 
+import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final, Protocol
 
@@ -17,6 +18,7 @@ from agent.core.http.parameters import cookie_value, query_value
 from agent.core.units import Count, Duration, Positive, Share, Size
 from agent.hooks.events import Event
 from agent.hooks.metrics import DEFAULT_BUCKETS, Counter, Gauge, Histogram
+from agent.hooks.prompt_text import PromptText, Refusal
 from agent.proxy.http.spellings import Spellings
 from agent.proxy.routing.match import plain_path
 from agent.proxy.routing.path_patterns import covers_path, matches_path, resolved_path
@@ -40,6 +42,8 @@ __all__ = [
     "Outcome",
     "Plugin",
     "Positive",
+    "PromptText",
+    "Refusal",
     "RequestChanges",
     "RequestView",
     "ResponseChanges",
@@ -60,6 +64,7 @@ _FRAMING = _f.CONTENT_LENGTH | _f.TRANSFER_ENCODING | _f.CONNECTION | _f.HOP | _
 _REQUEST = _FRAMING | _f.HOST | _f.EXPECT | _f.RANGE | _f.CONDITIONAL | _f.FORWARDED | _f.VIA | _f.DEADLINE | _f.WHY
 _RESPONSE = _FRAMING | _f.VIA | _f.CACHE_STATUS | _f.AGE | _f.DATE
 _METHOD_OVERRIDES = ("x-http-method-override", "x-http-method", "x-method-override")
+_LAST_WORD = re.compile(r"[!-~]{0,256}")
 
 REQUEST_RESERVED: Final = frozenset(name.decode("ascii") for name, flag in _f.FLAGS.items() if flag & _REQUEST)
 """Lower-case request headers that plugins may not set, because framing, routing, conditional requests or forwarding depend on them."""
@@ -492,6 +497,8 @@ class Plugin:
     memoized_hooks: ClassVar[tuple[str, ...]] = ()
     """Those of ``owned_headers``, ``on_request`` and ``on_response`` that have no side effects, and depend only on their arguments.
     The agent reuses a result, other than an `Answer`, when all that the hook read is the same. Subclasses do not inherit this."""
+    model_scope: Scope = Scope()
+    """The model calls for which `on_prompt` and `on_reply` run."""
 
     def __init__(self, config: Any) -> None:
         """Raise ValueError to reject a well-typed but invalid configuration. Start the message with the field's path."""
@@ -521,6 +528,20 @@ class Plugin:
         It may be `async`. It is then cancelled at the plugin's `timeout`, or when the client leaves. A plain function that
         seldom waits may return a coroutine instead, so that other requests need no task.
         """
+
+    def on_prompt(self, request: RequestView, texts: list[PromptText]) -> Refusal | Awaitable[Refusal | None] | None:
+        """Called with a model call's distinct texts, after every `on_request`. It may be `async`, as that may.
+
+        Assign a text's `text` to change it, or its `refusal` to refuse it. Return a `Refusal` for a reason that no one text gives.
+        """
+
+    def on_reply(self, request: RequestView, text: str) -> str | None:
+        """Return what the client gets instead of a model's text or reasoning. A stream's text comes in parts, some more than once."""
+
+    def reply_holdback(self, text: str) -> int:
+        """Return how many final characters of a stream's text must wait for the next piece. By default, the last word in ASCII does."""
+        word = _LAST_WORD.match(text[::-1])
+        return word.end() if word is not None else 0
 
     def on_request_body(self, request: RequestView, body: bytes | None) -> None:
         """Observes a body that has gone on, if `on_request` set `copy_body_bytes`. `body` is None if it exceeded that limit."""
@@ -562,6 +583,8 @@ class Plugin:
 
 HOOKS = (
     "on_request",
+    "on_prompt",
+    "on_reply",
     "on_request_body",
     "on_route",
     "on_reroute",

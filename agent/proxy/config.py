@@ -100,6 +100,6 @@ class PluginConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     budget: Duration = 0.005
     """Time for which a hook may block the agent. A slower call counts as a fault, but its result is used."""
     timeout: Duration = 5.0
-    """Time limit for an ``async`` ``on_request``, after which the request fails with 504. The wait for a body does not count."""
+    """Time limit for ``on_prompt`` or an ``async`` ``on_request``, after which the request fails with 504. An upload does not count."""
     faults_max: Positive = 10
     """Number of faults that disables a plugin that is not required. Every 100 calls without a fault cancel one."""

@@ -29,6 +29,7 @@ from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.plugins.request_run import AwaitedHooks, EndHooks
 from agent.proxy.plugins.response_filter import FilteredResponse
+from agent.proxy.plugins.text_hooks import is_model_call
 from agent.proxy.plugins.verdict import decode_verdict
 from agent.proxy.reply import Downstream, Relayer
 from agent.proxy.routing.deadline import deadline_of
@@ -471,8 +472,9 @@ def _run_plugins(exchange: Exchange) -> None:
             exchange.head = decision.head
             _match_again(exchange, decision, given.service)
             given = _hook_input(exchange, state)
-        suspended = None if plugins.awaits else plugins.decide(decision, given, exchange.record)
-        if plugins.awaits or suspended is not None:
+        awaits = plugins.awaits or (plugins.sees_text and is_model_call(given.view()))
+        suspended = None if awaits else plugins.decide(decision, given, exchange.record)
+        if awaits or suspended is not None:
             proceed = partial(_after_waiting, exchange, decision, given.service, exchange.listener_context.table)
             AwaitedHooks(exchange, decision, given, proceed, suspended)
             return

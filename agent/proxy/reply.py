@@ -73,6 +73,8 @@ class Downstream:
         """Set once the client has used connection-based authentication."""
         self.is_internal = False
         """Whether the client is the agent itself."""
+        self.admitted_texts: list[str] | None = None
+        """Set for a stored chat's model call: the user's texts that have passed `agent.proxy.plugins.prompt_screen`, the newest last."""
         self.token_clock: TokenClock | None = None
         """Set if a busy agent may join a model's tokens for this client."""
         self.text_parser: TextParser | None = None

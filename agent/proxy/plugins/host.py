@@ -76,6 +76,8 @@ class PluginHost:
         self.seal = Seal([])
         self.agent_id = ""
         self.request_hooks: tuple[LoadedPlugin, ...] = ()
+        self.prompt_hooks: tuple[LoadedPlugin, ...] = ()
+        self.reply_hooks: tuple[LoadedPlugin, ...] = ()
         self.route_hooks: tuple[LoadedPlugin, ...] = ()
         self.response_hooks: tuple[LoadedPlugin, ...] = ()
         self.upstream_hooks: tuple[LoadedPlugin, ...] = ()
@@ -88,6 +90,7 @@ class PluginHost:
         self.header_owners: tuple[LoadedPlugin, ...] = ()
         self.end_hooks: tuple[tuple[LoadedPlugin, Callable[..., object]], ...] = ()
         """Bound to their instances, which requests keep across a reload."""
+        self.sees_text = False
         self.sees_requests = False
         self.awaits = False
         """Whether an `on_request` is async, so that each request needs a task."""
@@ -136,6 +139,8 @@ class PluginHost:
     def _sort(self) -> None:
         live = [entry for entry in self.loaded if entry.enabled]
         self.request_hooks = tuple(entry for entry in live if entry.overrides("on_request"))
+        self.prompt_hooks = tuple(entry for entry in live if entry.overrides("on_prompt"))
+        self.reply_hooks = tuple(entry for entry in live if entry.overrides("on_reply"))
         self.route_hooks = tuple(entry for entry in live if entry.overrides("on_route"))
         self.response_hooks = tuple(entry for entry in live if entry.overrides("on_response"))
         self.upstream_hooks = tuple(entry for entry in live if entry.overrides("on_upstream_result"))
@@ -146,7 +151,9 @@ class PluginHost:
         self._later_hooks = tuple(dict.fromkeys(self.reroute_hooks + self.rewrite_hooks))
         self.header_owners = tuple(entry for entry in live if entry.overrides("owned_headers"))
         self.end_hooks = tuple((entry, entry.plugin.on_end) for entry in live if entry.overrides("on_end"))
-        self.sees_requests = bool(self.request_hooks or self.route_hooks or self._later_hooks or self.header_owners or self.end_hooks)
+        self.sees_text = bool(self.prompt_hooks or self.reply_hooks)
+        has_request_hook = bool(self.request_hooks or self.route_hooks or self._later_hooks or self.header_owners or self.end_hooks)
+        self.sees_requests = has_request_hook or self.sees_text
         self.awaits = any(entry.is_async for entry in self.request_hooks)
 
     def edited(self, configs: tuple[PluginConfig, ...]) -> list[int]:
@@ -258,12 +265,12 @@ class PluginHost:
             self.reject(entry, hook.__name__, TypeError(f"returned {type(result).__name__}, expected {expected.__name__}"))
         return None
 
-    def count_steps(self, entry: LoadedPlugin, steps: StepTimer) -> None:
+    def count_steps(self, entry: LoadedPlugin, steps: StepTimer, hook: str) -> None:
         """Account for the time in which an async hook has blocked the agent."""
         entry.time_s += steps.total_s
         if steps.longest_s >= entry.budget_s:
             entry.slow += 1
-            self.report(entry, f"on_request blocked for {steps.longest_s * 1000:.1f} ms, its budget is {entry.budget_s * 1000:.1f} ms")
+            self.report(entry, f"{hook} blocked for {steps.longest_s * 1000:.1f} ms, its budget is {entry.budget_s * 1000:.1f} ms")
 
     def reject(self, entry: LoadedPlugin, hook: str, error: BaseException) -> None:
         """Count a failed call. Raises `RequiredPluginFault` unless the plugin is optional."""

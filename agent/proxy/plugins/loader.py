@@ -139,8 +139,9 @@ def _checked(found: object, called: str, at: str) -> type[Plugin]:
     if not (isinstance(found, type) and issubclass(found, Plugin) and found is not Plugin):
         raise PluginError(at, f"{called} is not a subclass of agent.hooks.Plugin")
     for hook in HOOKS:
-        if hook != "on_request" and inspect.iscoroutinefunction(getattr(found, hook)):
-            raise PluginError(at, f"{found.__name__}.{hook} is async, which only on_request may be: slow work goes to Context.background")
+        if hook not in ("on_request", "on_prompt") and inspect.iscoroutinefunction(getattr(found, hook)):
+            problem = f"{found.__name__}.{hook} is async, which only on_request and on_prompt may be"
+            raise PluginError(at, f"{problem}: slow work goes to Context.background")
     return found
 
 

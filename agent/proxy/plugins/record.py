@@ -10,7 +10,17 @@ SUCCESSES_PER_STRIKE: Final = 100
 """This many successful calls remove one strike."""
 EVENTS_MAX: Final = 32
 """Maximum custom counters per plugin."""
-_DECIDING_HOOKS: Final = ("owned_headers", "on_request", "on_route", "on_reroute", "on_rewrite", "on_response", "on_cache_store")
+_DECIDING_HOOKS: Final = (
+    "owned_headers",
+    "on_request",
+    "on_prompt",
+    "on_reply",
+    "on_route",
+    "on_reroute",
+    "on_rewrite",
+    "on_response",
+    "on_cache_store",
+)
 """Skipping one of these could admit a request or expose a response. The others only observe."""
 
 

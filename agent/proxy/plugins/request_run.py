@@ -18,6 +18,7 @@ from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.host import RequiredPluginFault, Suspended
 from agent.proxy.plugins.inflater import BodyTooLarge, Inflater, UnreadableBody
 from agent.proxy.plugins.record import LoadedPlugin
+from agent.proxy.plugins.text_hooks import apply_text_hooks, is_model_call
 from agent.proxy.sink import Failure
 from agent.runtime.timer_wheel import Alarm
 
@@ -66,7 +67,10 @@ class BodyReader:
                     await self._wait_for_upload(exchange, limit)
             except TimeoutError:
                 _refuse(exchange, Failure(408, flags.DOWNSTREAM_TIMEOUT, f"the body did not arrive within {UPLOAD_S:g} s"))
-        body = inflater.whole(b"".join(exchange.held_body), bytes_max)
+        received = b"".join(exchange.held_body)
+        if received:
+            exchange.held_body = [received]  # so that the pieces are not kept as a second copy
+        body = inflater.whole(received, bytes_max)
         self._hold(exchange, len(body))
         return body
 
@@ -135,7 +139,7 @@ class EndHooks:
 
 
 class AwaitedHooks:
-    """Runs one request's `on_request` hooks in a task, in their order, and then calls `proceed`.
+    """Runs one request's `on_request` hooks in a task, in their order, and any hooks on a model call's text. It then calls `proceed`.
 
     The exchange ends without waiting for the task, so a hook that ignores its cancellation cannot hold the request up.
     """
@@ -179,7 +183,12 @@ class AwaitedHooks:
                 given = host.take_result(decision, entry, given, result, exchange.record)
                 if decision.answer is not None:
                     break
-            else:
+            if decision.answer is None and host.sees_text and is_model_call(given.view()):
+                self._entry = None  # those hooks have their own deadline
+                exchange.path.wheel.release(self._alarm)
+                await apply_text_hooks(host, decision, given.view(), self._body.read, exchange.connection.admitted_texts)
+                given = given.edited(decision.head, decision.fields)
+            if decision.answer is None:
                 host.choose_service(decision, given, exchange.record)
         except RequiredPluginFault as fault:
             failure = Failure(500, flags.PLUGIN, str(fault))
@@ -213,7 +222,7 @@ class AwaitedHooks:
             if not self._exchange.over and not self._is_overdue:
                 self._host.reject(entry, "on_request", error)
         finally:
-            self._host.count_steps(entry, steps)
+            self._host.count_steps(entry, steps, "on_request")
         if self._is_overdue and self._task is not None:
             self._task.uncancel()
         return None if self._exchange.over else self._host.check_request_result(entry, result)

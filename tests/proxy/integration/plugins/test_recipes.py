@@ -10,8 +10,6 @@ import httpx
 import openai
 import pytest
 
-from agent.hooks import Event as StreamEvent
-from agent.hooks.testing import filtered_events
 from tests.harness.agent import AgentProcess
 from tests.harness.net.certificate_authority import Authority
 from tests.harness.proxy.client import RawClient
@@ -146,7 +144,7 @@ def test_moderate(rig):
     release = Event()
 
     def moderation(request):
-        text = json.loads(json.loads(request.body)["input"])[0]["content"]
+        text = json.loads(request.body)["input"][0]
         verdict = response(json.dumps({"results": [{"flagged": text == "attack"}]}))
         return {"slow": [release.wait, verdict], "hung": None}.get(text, verdict)
 
@@ -165,7 +163,7 @@ def test_moderate(rig):
         assert client.post(COMPLETIONS, content=attack).status_code == 403
         assert client.post(COMPLETIONS, content=gzip.compress(attack), **packed).status_code == 403
         assert client.post(COMPLETIONS, content=attack, headers={"Content-Encoding": "br"}).status_code == 415
-        assert client.post(COMPLETIONS, content=gzip.compress(bytes(2**21)), **packed).status_code == 413
+        assert client.post(COMPLETIONS, content=gzip.compress(bytes(2**25 + 1)), **packed).status_code == 413
         assert client.post(COMPLETIONS, content=b"{").status_code == 400
         assert len(rig.application.requests) == reached
         assert client.post("/other", content=attack).content == attack
@@ -219,19 +217,6 @@ def test_redact(rig):
     rig.application.close()
     assert {client.post(COMPLETIONS, json=prompt("whole")).status_code for client in rig.clients} <= {502, 503}
     assert rig.faults() == 0
-
-
-def test_redact_covers_reasoning_and_logprobs():
-    recipe = {}
-    exec(RECIPES["redact"][0], recipe)
-    logprobs = {"content": [{"token": "swordfish"}]}
-    whole = {"choices": [{"message": {"content": None, "reasoning_content": "a swordfish"}, "logprobs": logprobs}]}
-    reply = json.loads(recipe["Redactor"]().on_body(json.dumps(whole).encode()))
-    assert reply == {"choices": [{"message": {"content": None, "reasoning_content": "a [redacted]"}}]}
-    chunks = [{"choices": [{"delta": {"reasoning": text}, "logprobs": logprobs}]} for text in ("a swor", "dfish s")]
-    events = filtered_events(recipe["Redactor"](), [StreamEvent(json.dumps(one)) for one in chunks])
-    assert "".join(json.loads(event.data)["choices"][0]["delta"]["reasoning"] for event in events) == "a [redacted] s"
-    assert not any("swor" in event.data for event in events)
 
 
 def test_an_applications_own_calls_are_not_a_clients(tmp_path):

@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 
-from agent.hooks import Event, Outcome, Plugin
+from agent.hooks import Event, Outcome, Plugin, PromptText
 from agent.hooks.events import ServerSentEvents
 from agent.hooks.metrics import METRICS_MAX, SERIES_MAX, Counter, Gauge, Histogram, MetricRegistry
+from agent.hooks.reply_text import ReplyTextFilter
 from agent.hooks.testing import BodyTooLarge, Recorder, configured, filtered_events, request, service_response
 from agent.proxy.plugins.body_memory import HELD_BYTES_MAX, BodyMemory
 from tests.proxy.integration.plugins.test_docs import RECIPES
@@ -63,23 +65,33 @@ def started(recipe):
     return plugin, recorder
 
 
-def test_helpers_run_an_async_hook_with_a_body():
+def test_helpers_run_an_async_hook():
     plugin, recorder = started("moderate")
-
-    def decide(body):
-        return asyncio.run(plugin.on_request(request("/v1/chat/completions", method="POST", body=body)))
-
-    assert decide(b'{"messages": []}').status == 503
+    texts = [PromptText("to ann@example.com")]
+    assert asyncio.run(plugin.on_prompt(request(), texts)).status == 503
     recorder.responses["moderation"] = service_response(body=b'{"results": [{"flagged": true}]}')
-    assert decide(b'{"messages": []}').status == 403
+    assert asyncio.run(plugin.on_prompt(request(), texts)) is None
+    assert (texts[0].text, texts[0].refusal.status) == ("to [email]", 403)
     assert recorder.calls[-1][:3] == ("moderation", "POST", "/v1/moderations")
+
+
+def test_helpers_limit_a_body():
+    view = request(method="POST", body=b"12345")
+    assert asyncio.run(view.body(5)) == b"12345"
     with pytest.raises(BodyTooLarge):
-        decide(bytes(2**21))
+        asyncio.run(view.body(4))
+
+
+def test_a_word_is_held_back_by_default():
+    redactor = ReplyTextFilter(lambda text: text.replace("ab", "abab"), Plugin(None).reply_holdback)
+    chunks = [json.dumps({"choices": [{"text": text}]}) for text in ("x a", "b", "c 你好", "ab")]
+    texts = [json.loads(event.data)["choices"][0]["text"] for event in filtered_events(redactor, chunks)]
+    assert texts == ["x ", "", "ababc 你好", "", "abab"]
 
 
 def test_helpers_run_a_filter():
     plugin, _ = started("redact")
-    redactor = plugin.on_request(request("/v1/chat/completions")).response_filter
+    redactor = ReplyTextFilter(partial(plugin.on_reply, request()), plugin.reply_holdback)
     chunks = [json.dumps({"choices": [{"index": 0, "delta": {"content": letter}}]}) for letter in "a sswordfish, a sword"]
     texts = [json.loads(event.data)["choices"][0]["delta"]["content"] for event in filtered_events(redactor, chunks)]
     assert "".join(texts) == "a s[redacted], a sword"
