@@ -240,7 +240,7 @@ class Accounting:
         self._choices = prompt.choices
 
     def expect_response(self, prompt: Prompt) -> None:
-        """Call for a request that creates a response of the Responses API."""
+        """Call for a request that creates a response of the Responses API, or an interaction."""
         self._is_background = prompt.background
         self._max_output_tokens = prompt.max_output_tokens
 
@@ -311,6 +311,7 @@ class Accounting:
         self._media_response = content_type.startswith(_BINARY_TYPES) or b"/images/" in self._exchange.head.path
         self._audio_response = content_type.startswith(_AUDIO_TYPES) and b"/images/" not in self._exchange.head.path
         meter = self.meter = meter_for(head, is_series=self.labels.operation == gemini.GENERATE)
+        meter.is_interaction = gemini.is_interaction(self._exchange.head.path)
         meter.parser = self._exchange.connection.text_parser or meter.parser
         return meter
 

@@ -2,6 +2,7 @@
 
 from agent.proxy.exchange import Exchange
 from agent.proxy.inference.call_accounting import CallAccounting
+from agent.proxy.inference.core import gemini
 from agent.proxy.inference.core.prompt import Prompt
 from agent.proxy.inference.core.service import model_service
 from agent.proxy.inference.core.stats import OTHER, model_label
@@ -50,12 +51,10 @@ def _apply_prompt(
         return prompt.model or None
     request.prompt = prompt
     accounting.set_prompt(prompt)
-    if exchange.head.path.rstrip(b"/").endswith(b"/responses"):
+    chain.prompt = prompt
+    if exchange.head.path.rstrip(b"/").endswith((b"/responses", gemini.INTERACTIONS)):
         accounting.expect_response(prompt)
-        chain.prompt = prompt
         request.stored_id = prompt.previous_response_id.encode()
-    else:
-        chain.prompt = prompt._replace(has_conversation=False)
     if exchange.record is not None:
         exchange.record.note("model", model_label(prompt.model), accounting.labels.operation, prompt.stream, prompt.size)
     return prompt.model

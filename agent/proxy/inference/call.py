@@ -64,7 +64,8 @@ class ModelCall(ResponseSink):
         config = policy.cluster.service.model_api
         may_move = exchange.other_version is not None or (config is not None and bool(config.models or config.fallback))
         needs_prefixes = may_move or (policy.predictive is not None and len(policy.cluster.endpoints) != 1)
-        request = ModelRequest(exchange.head, stored_id, (config or _DEFAULTS).body_bytes_max, needs_prefixes=needs_prefixes)
+        body_bytes_max = (config or _DEFAULTS).body_bytes_max
+        request = ModelRequest(exchange.head, stored_id, body_bytes_max, needs_prefixes=needs_prefixes, may_move=may_move)
         self._phase: Phase = Phase.READING_REQUEST
         self._exchange = exchange
         self._request = request

@@ -20,7 +20,7 @@ FOREIGN_STATUSES: Final = (401, 403, 405)
 BYTES_MAX: Final = 16_384
 READ_S: Final = 1.0
 UNAUTHORIZED_STATUSES: Final = (401, 403)
-_ABOUT_ID: Final = re.compile(rb"previous.response|response.id|response with id", re.IGNORECASE)
+_ABOUT_ID: Final = re.compile(rb"previous.(?:response|interaction)|response.id|response with id", re.IGNORECASE)
 
 
 def is_retryable(status: int) -> bool:
@@ -139,7 +139,7 @@ class FallbackChain:
         prompt = self.prompt
         if self.body.data is None:
             return self.body.lost_to
-        if prompt is not None and prompt.has_conversation:
+        if prompt is not None and prompt.uses_provider_state:
             return "stored_state"
         if prompt is not None and may_have_run and (prompt.uses_mcp or prompt.background):
             return "side_effects"

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from agent.core.http.head import ResponseHead
 from agent.proxy.exchange import Exchange
+from agent.proxy.inference.core import gemini
 
 HEAD_HOLD_S: Final = 1.0
 """After this long the client gets the response head, so that its timeouts see what they would without the agent."""
@@ -61,6 +62,8 @@ class HeldResponse:
         if self._is_gemini:
             return b"data: " + json.dumps({"error": {"code": status, "message": detail, "status": "UNAVAILABLE"}}).encode() + b"\n\n"
         error = {"type": "error", "error": {"type": "api_error", "code": status, "message": detail}}
+        if gemini.is_interaction(self._exchange.head.path):
+            error = {"event_type": "error", "error": {"code": str(status), "message": detail}}
         return b"event: error\ndata: " + json.dumps(error).encode() + b"\n\n"
 
     def _send_head(self, head: ResponseHead) -> None:

@@ -5,6 +5,7 @@ from typing import Final
 from agent.core.http.head import RequestHead
 from agent.proxy.inference.core import gemini
 from agent.proxy.inference.core.prompt import Prompt, is_inference, read_prompt, response_action_of
+from agent.proxy.inference.core.provider_state import uses_provider_state
 from agent.proxy.inference.core.request_body import INFLATION_MAX, find_model, inflate, is_form
 from agent.proxy.routing.config import ModelApi
 
@@ -13,8 +14,8 @@ SLOW_BYTES: Final = 2 * 1024 * 1024
 
 
 class ModelRequest:
-    def __init__(self, head: RequestHead, stored_id: bytes, body_bytes_max: int, *, needs_prefixes: bool) -> None:
-        """`stored_id` is set for a request to `/responses/{id}`, which runs no model but may belong to another service."""
+    def __init__(self, head: RequestHead, stored_id: bytes, body_bytes_max: int, *, needs_prefixes: bool, may_move: bool) -> None:
+        """`stored_id` is set for `/responses/{id}` or `/interactions/{id}`, which runs no model but may belong to another service."""
         self.stored_id = stored_id
         """The stored response that the request retrieves or follows up."""
         self.is_retrieval = stored_id != b""
@@ -27,6 +28,7 @@ class ModelRequest:
         self.parsed: tuple[Prompt | None, str | None, str] | None = None
         """The result of `parse`, if a thread has it already."""
         self._needs_prefixes = needs_prefixes
+        self._may_move = may_move
         self._head = head
         self._encoding = (head.get(b"content-encoding") or b"").lower()
         self._content_type = head.get(b"content-type") or b""
@@ -54,6 +56,8 @@ class ModelRequest:
         text, whole = inflate(body, self._encoding, self.body_bytes_max)
         prompt = read_prompt(text, self.gemini_model, with_prefixes=self._needs_prefixes) if whole and not problem else None
         if prompt is not None:
+            if self._may_move and uses_provider_state(text, self._head.path):
+                prompt = prompt._replace(uses_provider_state=True)
             return prompt, prompt.model, ""
         if self.gemini_model:
             return None, self.gemini_model, problem or "malformed"

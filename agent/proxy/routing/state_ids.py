@@ -16,7 +16,7 @@ REFUSAL_STATUSES: Final = (400, 404)
 """MCP specifies 404, but many of its servers send 400. So do OpenAI and Azure, for an unknown `previous_response_id`."""
 REFUSAL_BYTES_MAX: Final = 65_536
 JSON_RPC_KEY: Final = b'"jsonrpc"'
-_STORED_RESPONSE: Final = re.compile(rb"/responses/(resp[\w-]+)")
+_STORED_RESPONSE: Final = re.compile(rb"/(?:responses/(?=resp[\w-])|interactions/)([\w-]+)")
 _QUERY_SESSION: Final = re.compile(rb"[?&]session_?id=([^&]+)", re.IGNORECASE)
 """MCP's Python, TypeScript and Go SDKs write `session_id`, `sessionId` and `sessionid`."""
 _UNKNOWN_SESSION: Final = re.compile(
@@ -42,7 +42,7 @@ def query_session_of(head: RequestHead) -> bytes:
 
 
 def stored_response_of(head: RequestHead) -> bytes:
-    """The id in a path such as `/v1/responses/{id}/cancel`, or nothing."""
+    """The id in a path such as `/v1/responses/{id}/cancel` or `/v1beta/interactions/{id}`, or nothing."""
     stored = _STORED_RESPONSE.search(head.path)
     return stored[1] if stored is not None else b""
 

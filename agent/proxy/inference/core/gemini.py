@@ -7,6 +7,8 @@ from urllib.parse import quote, unquote
 PROVIDER: Final = "gcp.gemini"
 GENERATE: Final = "generate_content"
 """OpenTelemetry's `gen_ai.provider.name` and `gen_ai.operation.name`."""
+INTERACTIONS: Final = b"/interactions"
+"""The end of the Interactions API's path. Its body names the model."""
 OPERATIONS: Final = {
     b"generateContent": GENERATE,
     b"streamGenerateContent": GENERATE,
@@ -14,6 +16,10 @@ OPERATIONS: Final = {
     b"batchEmbedContents": "embeddings",
 }
 _CALL: Final = re.compile(rb"/(?:models|tunedModels|endpoints)/([^/:]{1,256})(?::|%3[aA])([A-Za-z]+)/?\Z")
+
+
+def is_interaction(path: bytes) -> bool:
+    return path.removesuffix(b"/").endswith(INTERACTIONS)
 
 
 def method_of(path: bytes) -> bytes:

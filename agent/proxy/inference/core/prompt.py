@@ -29,6 +29,7 @@ OPERATIONS: Final = (
     (b"/responses", "chat", "openai"),
     (b"/embeddings", "embeddings", "openai"),
     (b"/v1/messages", "chat", "anthropic"),
+    (gemini.INTERACTIONS, gemini.GENERATE, gemini.PROVIDER),
 )
 """The end of a path, with OpenTelemetry's `gen_ai.operation.name` and `gen_ai.provider.name`."""
 RESPONSE_ACTIONS: Final = (b"/compact", b"/input_tokens")
@@ -36,7 +37,7 @@ RESPONSE_ACTIONS: Final = (b"/compact", b"/input_tokens")
 _STATELESS: Final = re.compile(rb"/(?:rerank|score|classify|moderations|audio/(?:speech|transcriptions|translations)|images/\w+)/?\Z")
 _LONE_SURROGATE: Final = re.compile(rb"\\u[dD](?:[89abAB]\w\w(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]\w\w\\u[dD])[c-fC-F]\w\w)")
 """JavaScript writes one when it cuts a text inside an emoji. Servers accept it, but msgspec does not."""
-_MCP_TOOL: Final = re.compile(rb'"type"\s*:\s*"mcp(?:_toolset)?"|"mcp(?:Servers|_servers)"\s*:')
+_MCP_TOOL: Final = re.compile(rb'"type"\s*:\s*"mcp(?:_toolset|_server)?"|"mcp(?:Servers|_servers)"\s*:')
 _BATCH: Final = re.compile(rb'\[\s*["\[]')
 _ABSENT: Final = Raw(b"")
 _NULL: Final = Raw(b"null")
@@ -63,6 +64,8 @@ class _Item(Struct, gc=False):
     function_call: Raw = field(default=_ABSENT, name="functionCall")
     function_response: Raw = field(default=_ABSENT, name="functionResponse")
     inline_data: Raw = field(default=_ABSENT, name="inlineData")
+    data: Raw = _ABSENT
+    result: Raw = _ABSENT
 
 
 class _Body(Struct, gc=False):
@@ -70,7 +73,8 @@ class _Body(Struct, gc=False):
     stream: bool | None = None
     prompt_cache_key: str | None = None
     previous_response_id: str | None = None
-    conversation: Raw = _NULL
+    previous_interaction_id: str | None = None
+    generation_config: Raw = _NULL
     background: Raw = _ABSENT
     mcp_servers: Raw = _ABSENT
     max_tokens: Raw = _ABSENT
@@ -82,6 +86,7 @@ class _Body(Struct, gc=False):
     tools: Raw = _ABSENT
     system: Raw = _ABSENT
     instructions: Raw = _ABSENT
+    system_instruction: Raw = _ABSENT
     messages: Raw = _ABSENT
     input: Raw = _ABSENT
     prompt: Raw = _ABSENT
@@ -127,10 +132,11 @@ class Prompt(NamedTuple):
     output_tokens_max: int = 0
     """For all its choices together. 0 if the request sets no limit."""
     max_output_tokens: int = 0
-    """That field alone, which is the only limit that the Responses API honours."""
+    """That field alone, which is the only limit that the Responses and Interactions APIs honour."""
     previous_response_id: str = ""
-    has_conversation: bool = False
-    """Whether it continues a conversation that the provider stores."""
+    """Or the previous interaction's."""
+    uses_provider_state: bool = False
+    """Set only if the call could fall back."""
     background: bool = False
     """Whether the provider keeps working after the client disconnects."""
     uses_mcp: bool = False
@@ -189,10 +195,17 @@ def _choices(request: _Body) -> int:
     return max(_count(request.n), _count(request.n_cmpl), _count(request.best_of), 1) * _prompts_in_batch(request.prompt)
 
 
+def _max_output_tokens(request: _Body) -> int:
+    """An interaction has it in its `generation_config`."""
+    if bytes(memoryview(request.generation_config)[:1]) != b"{":
+        return _count(request.max_output_tokens)
+    return _count(_MEMBERS.decode(request.generation_config).get("max_output_tokens", request.max_output_tokens))
+
+
 def _output_tokens_max(request: _Body, choices: int) -> int:
     """Servers ignore another API's fields, and differ in which of the two chat fields they prefer."""
     if request.input and not request.messages:
-        return _count(request.max_output_tokens)
+        return _max_output_tokens(request)
     per_choice = max(_count(request.max_completion_tokens), _count(request.max_tokens))
     if per_choice == 0:
         return 0 if request.messages else _count(request.max_output_tokens)
@@ -209,7 +222,7 @@ class _Walker:
     def add_request(self, request: _Body) -> None:
         hasher = self.hasher
         self.add_text(request.tools)
-        self.add_content(request.system or request.instructions)
+        self.add_content(request.system or request.instructions or request.system_instruction)
         hasher.cut(always=True)
         hasher.system_size = hasher.size
         conversation: Any = request.messages or request.input or request.prompt
@@ -254,10 +267,11 @@ class _Walker:
             item.function_call,
             item.function_response,
             item.inline_data,
+            item.result,
         ):
             if raw:
                 self.add_text(raw)
-        for raw in (item.image_url, item.source, item.input_audio, item.file, item.file_data, item.audio_url, item.video_url):
+        for raw in (item.image_url, item.source, item.input_audio, item.file, item.file_data, item.audio_url, item.video_url, item.data):
             if raw:
                 self.hasher.add_whole(raw, min(len(raw), MEDIA_BYTES))
 
@@ -304,7 +318,6 @@ def _decode(body: bytes, gemini_model: str) -> _Body:
     config = _gemini_members(request.get("generationconfig", _NULL))
     return _Body(
         model=gemini_model,
-        conversation=request.get("cachedcontent", _NULL),
         max_tokens=config.get("maxoutputtokens", _ABSENT),
         n=config.get("candidatecount", _ABSENT),
         tools=request.get("tools", _ABSENT),
@@ -334,9 +347,8 @@ def _read(request: _Body, with_prefixes: bool) -> Prompt:
         history_size=hasher.history_size,
         key=key,
         output_tokens_max=_output_tokens_max(request, choices),
-        max_output_tokens=_count(request.max_output_tokens),
-        previous_response_id=request.previous_response_id or "",
-        has_conversation=request.conversation != _NULL,
+        max_output_tokens=_max_output_tokens(request),
+        previous_response_id=request.previous_response_id or request.previous_interaction_id or "",
         background=bytes(request.background) == b"true",
         uses_mcp=b"{" in bytes(request.mcp_servers) or _MCP_TOOL.search(memoryview(request.tools)) is not None,
         choices=choices,

@@ -26,12 +26,14 @@ _TOKEN: Final = re.compile(_TEXT_KEY + rb'[^"]|"tool_calls": ?\[ ?\{|"tool_use"|
 _FINISH: Final = re.compile(rb'\[DONE\]|"(?:finish_reason|stop_reason|finishReason|blockReason)": ?"|"message_stop"')
 _ERROR_EVENT: Final = re.compile(rb"event: ?(?:error|response\.failed)\s*")
 _JSON_LINES: Final = (b"application/x-ndjson", b"application/jsonl", b"application/stream+json")
-EVENT_KEYS: Final = NESTED_KEYS | {b"item", b"content_block"}
+EVENT_KEYS: Final = NESTED_KEYS | {b"item", b"content_block", b"step"}
 
 
 def _shows_work(event: Document) -> bool:
     """Whether the event reports reasoning, a tool call or any other output, except the empty start of a text."""
-    kind = str(event.get("type"))
+    kind = str(event.get("type") or event.get("event_type"))
+    if kind in ("step.start", "step.delta"):
+        return member(event, "step").get("type") not in ("model_output", "user_input")
     if kind == "content_block_start":
         return member(event, "content_block").get("type") != "text"
     if kind == "response.output_item.added":
@@ -89,8 +91,10 @@ class ResponseMeter:
         """The body is no stream, and holds only an error."""
         self.finished = False
         """The stream completed normally without a token."""
+        self.is_interaction = False
+        """Whether the request's path is that of Gemini's Interactions API, whose objects need not name their kind."""
         self.response_id = ""
-        """The id under which the Responses API may have stored the response."""
+        """The id under which the Responses or Interactions API may have stored the response."""
         self.response_status = ""
         """That response's latest `status`."""
         self.is_background = False
@@ -254,7 +258,9 @@ class ResponseMeter:
             self._in_error_event = False
             self.failed = True
             self.rejected = self.rejected or blames_request(error or event)
-        elif member(event, "response"):  # repeats the request's instructions and tools, which are not tokens
+        elif member(event, "response") or member(
+            event, "interaction"
+        ):  # repeats the request's instructions and tools, which are not tokens
             self.finished = self.finished or event.get("type") in ("response.completed", "response.incomplete", "response.done")
         else:
             has_text = has_audio or self._read_text(line, cut_bytes)
@@ -278,8 +284,10 @@ class ResponseMeter:
             self.response_status = str(response.get("status") or "")
             self.is_background = self.is_background or response.get("background") is True
         interaction = member(document, "interaction") or document
-        if interaction.get("object") == "interaction":
+        if interaction.get("object") == "interaction" or (self.is_interaction and isinstance(interaction.get("status"), str)):
+            self.response_id = self.response_id or str(interaction.get("id") or "")
             self.response_status = str(interaction.get("status") or "")
+            self.finished = self.finished or self.response_status not in ("", "queued", "in_progress", "failed")
 
     @property
     def is_understood(self) -> bool:

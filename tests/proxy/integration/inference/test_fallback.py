@@ -241,3 +241,79 @@ def test_a_slow_calls_copy_delays_an_upload_but_does_not_fail_it(rig, host):
             release.set()
         assert slow.result().status_code == 200
     wait_until(lambda: agent.metric("pilotfish_slow_reader_bytes") == 0, "the copies to be released")
+
+
+INTERACTIONS = "/v1beta/interactions"
+GENERATE = "/v1beta/models/m:generateContent"
+
+
+def interaction(name, status="completed"):
+    return response(json.dumps({"id": name, "status": status, "steps": []}), 200, JSON)
+
+
+def step_event(kind, **members):
+    return b"event: %b\ndata: %b\n\n" % (kind.encode(), json.dumps({"event_type": kind, **members}).encode())
+
+
+def test_a_fallbacks_interaction_is_followed_up_and_retrieved_there(rig):
+    _, http, _, main, spare = rig
+    main.handler = lambda _: error(503)
+    spare.handler = lambda request: error(404) if "of_main" in request.target else interaction("v1_spare")
+    assert http.post(INTERACTIONS, json={"model": "m", "input": "hi"}).json()["id"] == "v1_spare"
+    assert http.post(INTERACTIONS, json={"model": "m", "input": "more", "previous_interaction_id": "v1_spare"}).status_code == 200
+    assert http.get(f"{INTERACTIONS}/v1_spare", headers={"Host": "router"}).status_code == 200
+    assert (len(main.requests), len(spare.requests)) == (1, 3)
+    assert http.post(INTERACTIONS, json={"model": "m", "input": "more", "previous_interaction_id": "v1_of_main"}).status_code == 503
+    assert [request.method for request in spare.requests[3:]] == ["GET"]
+
+
+@pytest.mark.parametrize(
+    ("output", "repeats"),
+    [
+        (step_event("step.start", step={"type": "model_output"}), 1),
+        (step_event("step.start", step={"type": "model_output"}) + step_event("error", error={"code": "unavailable"}), 1),
+        (step_event("step.start", step={"type": "code_execution_call"}), 0),
+        (step_event("step.delta", delta={"type": "text", "text": "Hi"}), 0),
+        (step_event("interaction.completed", interaction={"id": "v1_a", "status": "completed"}), 0),
+    ],
+    ids=range(5),
+)
+def test_an_interactions_stream_falls_back_until_its_first_output(rig, output, repeats):
+    _, http, _, main, spare = rig
+    created = step_event("interaction.created", interaction={"id": "v1_a", "status": "in_progress"})
+    main.handler = lambda _: STREAM_HEAD + chunk(created + output) + END
+    assert (output in http.post(INTERACTIONS, json={"model": "m", "input": "hi", "stream": True}).content) == (not repeats)
+    assert len(spare.requests) == repeats
+
+
+def with_part(part):
+    return {"messages": [{"role": "user", "content": [part]}]}
+
+
+@pytest.mark.parametrize(
+    ("path", "members", "status"),
+    [
+        ("/v1/messages", {"thread": {"type": "continue", "previous_message_id": "msg_1"}}, 503),
+        ("/v1/messages", {"container": "container_1"}, 503),
+        ("/v1/messages", {"resumption": {"type": "enabled", "token": "t"}}, 503),
+        ("/v1/messages", with_part({"type": "image", "source": {"type": "file", "file_id": "file_011"}}), 503),
+        ("/v1/chat/completions", with_part({"type": "file", "file": {"file_id": "file-1"}}), 503),
+        ("/v1/chat/completions", {"extra_body": {"google": {"cached_content": "cachedContents/1"}}}, 503),
+        ("/v1/responses", {"input": [{"type": "item_reference", "id": "msg_1"}]}, 503),
+        ("/v1/responses", {"tools": [{"type": "file_search", "vector_store_ids": ["vs_1"]}]}, 503),
+        (GENERATE, {"cachedContent": "cachedContents/1"}, 503),
+        (GENERATE, {"contents": [{"parts": [{"fileData": {"fileUri": "https://generativelanguage.googleapis.com/v1beta/files/a"}}]}]}, 503),
+        (INTERACTIONS, {"continuation_token": "t"}, 503),
+        (INTERACTIONS, {"agent": "deep-research"}, 503),
+        (INTERACTIONS, {"environment": "env_1"}, 503),
+        ("/v1/messages", {"thread": {"type": "create"}, "container": None, "diagnostics": {"previous_message_id": "msg_1"}}, 200),
+        ("/v1/messages", with_part({"type": "tool_use", "input": {"file_id": "7", "container": "box"}}), 200),
+        ("/v1/chat/completions", {"conversation": "a label", **with_part({"type": "text", "text": '{"file_id": "file-1"}'})}, 200),
+    ],
+    ids=range(16),
+)
+def test_a_call_that_depends_on_its_providers_state_does_not_fall_back(rig, path, members, status):
+    _, http, _, main, spare = rig
+    main.handler = lambda _: error(503)
+    assert http.post(path, json={"model": "m", **members}).status_code == status
+    assert len(spare.requests) == (status == 200)
