@@ -128,7 +128,7 @@ class CommonApi(AdminApi):
 
     @Route("GET", "/why", "viewer", "Explain how a recent request was handled", Named("Why", Explanation), errors=(404,), parameters=_WHY)
     async def why(self, request: web.Request) -> web.Response:
-        record = find(self.agent.path.recent, request.query.get("id", ""), request.query.get("target", ""))
+        record = find(self.agent.path.retained(), request.query.get("id", ""), request.query.get("target", ""))
         if record is None:
             return error_response("no recent request with that id or target is known", 404)
         explanation = explain(self.agent.agent_id, record)
@@ -136,7 +136,7 @@ class CommonApi(AdminApi):
 
     @Route("GET", "/why/recent", "viewer", "Recent requests that failed or were not cached, by reason", RecentRequests)
     async def why_recent(self, request: web.Request) -> web.Response:
-        recent = summarize(self.agent.agent_id, self.agent.path.recent, self.agent.settings.why.recent, perf_counter())
+        recent = summarize(self.agent.agent_id, self.agent.path.retained(), self.agent.settings.why.recent, perf_counter())
         groups = [self._redacted(group["latest"]["request"]["target"], group) for group in recent["groups"]]
         return web.json_response({**recent, "groups": groups})
 

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple, TypedDict
 from agent.core.units import Count
 from agent.proxy.flags import MEANING
 from agent.proxy.telemetry.counters import OUTCOMES
-from agent.proxy.telemetry.explain import explain
+from agent.proxy.telemetry.explain import explain, miss_reason_of
 from agent.proxy.telemetry.explanation import Explanation
 from agent.proxy.telemetry.request_record import RequestRecord
 
@@ -15,17 +15,6 @@ Kind = Literal["failed", "rejected", "not cached"]
 KINDS: Final[tuple[Kind, ...]] = ("failed", "rejected", "not cached")
 """The most important first."""
 GROUPS_MAX: Final = 30
-_NOT_STORED: Final = {
-    "no-store": "the response has Cache-Control: no-store",
-    "request-no-store": "the request has Cache-Control: no-store",
-    "private": "the response has Cache-Control: private",
-    "authorization": "the request has Authorization, and the response is not public",
-    "set-cookie": "the response sets a cookie",
-    "event-stream": "an event stream is stored only with max-age or Expires",
-    "vary-star": "the response has Vary: *",
-    "no-freshness-and-no-validator": "the response has no lifetime (max-age or Expires) and no validator (ETag or Last-Modified)",
-    "status-needs-explicit-freshness": "this status is stored only with max-age or Expires",
-}
 
 
 class RequestGroup(TypedDict):
@@ -65,10 +54,12 @@ def summarize(agent_id: str, records: Sequence[RequestRecord], capacity: int, no
 
 
 def _group(agent_id: str, cause: _Cause, count: int, record: RequestRecord, now: float) -> RequestGroup:
-    reason = cause.reason
-    if cause.kind != "not cached" and record.flag and record.detail:
+    reason, latest = cause.reason, explain(agent_id, record)
+    if cause.kind == "not cached":
+        reason = latest["miss_meaning"]
+    elif record.flag and record.detail:
         reason = f"{record.flag}: {record.detail}"
-    elif cause.kind != "not cached" and record.endpoint:
+    elif record.endpoint:
         reason += f" ({record.endpoint})"
     return {
         "key": " ".join(map(str, cause)),
@@ -76,7 +67,7 @@ def _group(agent_id: str, cause: _Cause, count: int, record: RequestRecord, now:
         "reason": reason,
         "count": count,
         "age_s": round(max(now - record.started - record.elapsed_s, 0.0), 1),
-        "latest": explain(agent_id, record),
+        "latest": latest,
     }
 
 
@@ -85,7 +76,7 @@ def _cause_of(record: RequestRecord) -> _Cause | None:
         return _Cause("failed", record.service, record.status, _why_failed(record))
     if record.status >= 400:
         return _Cause("rejected", record.service, record.status, _why_failed(record))
-    reason = _why_not_cached(record)
+    reason = miss_reason_of(record)
     return _Cause("not cached", record.service, record.status, reason) if reason else None
 
 
@@ -99,14 +90,3 @@ def _why_failed(record: RequestRecord) -> str:
     if OUTCOMES[record.outcome] in ("hit", "stale", "revalidated"):
         return f"the cache served the upstream's earlier {record.status}"
     return f"the upstream responded with {record.status}" if record.endpoint else f"the agent responded with {record.status}"
-
-
-def _why_not_cached(record: RequestRecord) -> str:
-    storage, outcome = record.storage, OUTCOMES[record.outcome]
-    if storage is not None and not storage.store:
-        return f"{_NOT_STORED.get(storage.rule, storage.rule)} ({storage.section})"
-    if outcome == "bypass":
-        return record.lookup_verdict
-    if outcome == "pass" and record.status:
-        return "the cache is not enabled for this route"
-    return ""

@@ -74,6 +74,10 @@ class CircuitBreaker:
         self.probes_ok = 0
         return True
 
+    def state_name(self, now: float) -> BreakerState:
+        """Return the state as the next call would find it. `state` stays open until a call comes."""
+        return STATE_NAMES[HALF_OPEN if self.state == OPEN and now >= self.open_until else self.state]
+
     def could_allow(self, now: float) -> bool:
         """Like `allow`, without reserving a probe slot."""
         if self.state == CLOSED or not self.enabled:

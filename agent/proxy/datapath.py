@@ -55,6 +55,7 @@ SEEN_MAX: Final = 4096
 LARGE_BYTES: Final = 4096
 LARGE_FIELDS: Final = 48
 LARGE_MAX: Final = 64
+FAILURE_KINDS_MAX: Final = 64
 """Maximum retained records whose heads exceed LARGE_BYTES or LARGE_FIELDS. A thousand of them could use 100 MB."""
 TABLES_MAX: Final = 8
 """Request records are retained for this many configuration versions."""
@@ -210,6 +211,8 @@ class DataPath:
         self.recent: deque[RequestRecord] = deque(maxlen=1024)
         self.recent_large: deque[RequestRecord] = deque()
         """The records in `recent` that have large heads, which are limited separately."""
+        self.last_failures: dict[tuple[str, int, str, str], RequestRecord] = {}
+        """The latest failure of each service, status, flag and cause, oldest first. Good requests do not displace them."""
         self.explain: Callable[[str, RequestRecord], bytes]
         """Renders a request's explanation (`agent.proxy.telemetry.explain`). Set by `agent.app.agent`."""
         self.now = 0.0
@@ -316,6 +319,11 @@ class DataPath:
     def remember(self, record: RequestRecord, is_exported: bool = False) -> None:
         """Retain a request record for `GET /why`."""
         self.recent.append(record)
+        if record.failure:
+            kind = (record.service, record.status, record.flag, record.failure)
+            if self.last_failures.pop(kind, None) is None and len(self.last_failures) >= FAILURE_KINDS_MAX:
+                del self.last_failures[next(iter(self.last_failures))]
+            self.last_failures[kind] = record
         head = record.head
         if len(head.prefix) > LARGE_BYTES or len(head.fields) > LARGE_FIELDS:
             self.recent_large.append(record)
@@ -325,8 +333,18 @@ class DataPath:
         elif not is_exported and head.flags & (REQUEST_ID | TRACEPARENT):  # spans need the whole head, and other heads are shared
             record.pack_head()
 
+    def retained(self) -> list[RequestRecord]:
+        """Return the records that `GET /why` can explain, oldest first."""
+        if not self.recent:
+            return []
+        recent = {id(record) for record in self.recent}
+        return [*[record for record in self.last_failures.values() if id(record) not in recent], *self.recent]
+
     def _forget_old_tables(self) -> None:
         """Drop records from old configurations, because each pins a route table that may be far larger than the record."""
+        failures = list(self.last_failures.items())
+        newest = list(dict.fromkeys([record.table for _, record in reversed(failures)]))[:TABLES_MAX]
+        self.last_failures = {kind: record for kind, record in failures if record.table in newest}
         tables: set[RouteTable] = set()
         for at in range(len(self.recent) - 1, -1, -1):
             tables.add(self.recent[at].table)

@@ -6,6 +6,9 @@ from typing import Any, Final
 
 from agent.cache.http import cache_status
 from agent.cache.http.entry import Entry
+from agent.cache.http.miss_reasons import TOO_LARGE
+from agent.cache.http.partial_content import content_range, full_response_head
+from agent.cache.http.storability import Storage, decide_storage
 from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.fields import Field
@@ -338,22 +341,41 @@ class Exchange(Reply):
         self.has_length = head.body == LENGTH
         policy = self.policy
         if policy is not None and self.passing:
-            self.cache_status = cache_status.forwarded(self.fwd, head.status, stored=False, joined=False)
-            storage = after_pass(self.path, policy, self.head, head, self.passing)
-            if self.record is not None:
-                self.record.storage_at = self.path.now
-                self.record.storage = storage
+            self.note_storage(after_pass(self.path, policy, self.head, head, self.passing))
+            self.cache_status = cache_status.forwarded(self.fwd, head.status, stored=False, joined=False, miss_reason=self.miss_reason)
         elif policy is not None and policy.cache.enabled:
             cache_writer = cache_writer_for(self, policy, head, self.epoch, self.started, self.cache_suffix)
             after_response(self.path, policy, self.head, head, self.plan.key)
             if cache_writer is not None:
                 cache_writer.epoch = self.path.store.epoch  # the response must survive the invalidation that it caused
                 self.cache_writer = cache_writer
+            if self.outcome == MISS:
+                self._explain_unfilled_miss(policy, head)
         elif policy is not None and policy.cluster.sample_response is not None and self.head.method == b"GET":
             self.observer = policy.cluster.sample_response(self, head)
         self.send_response(head)
         if self.next_waiter is not None and self.next_waiter.at_head:
             self._notify_waiter()
+
+    def _explain_unfilled_miss(self, policy: RoutePolicy, head: ResponseHead) -> None:
+        """A HEAD, a range or a released waiter. The rule that would refuse its response is the better reason."""
+        span = content_range(head) if head.status == 206 else None
+        whole = full_response_head(head, span[2]) if span is not None else head
+        storage = decide_storage(self.head, whole, policy.cache, self.path.wall())
+        if not storage.store:
+            self.note_storage(storage)
+        elif span is not None and span[1] - span[0] >= self.path.store.object_bytes_max:
+            self.miss_reason = TOO_LARGE
+        is_waiter = self.fwd == b"miss"
+        self.cache_status = cache_status.forwarded(self.fwd, head.status, stored=False, joined=is_waiter, miss_reason=self.miss_reason)
+
+    def note_storage(self, storage: Storage) -> None:
+        """Record whether the response is stored. A later verdict replaces an earlier one, and a refusal becomes the miss reason."""
+        if not storage.store:
+            self.miss_reason = storage.rule
+        if self.record is not None:
+            self.record.storage_at = self.path.now
+            self.record.storage = storage
 
     def _send_preflight(self, head: ResponseHead) -> None:
         """Some applications respond to OPTIONS as they do to GET, so drop the page."""
@@ -778,6 +800,7 @@ class Exchange(Reply):
         record.failure = self.failure
         record.detail = self.detail
         record.cache_status = self.cache_status
+        record.miss_reason = self.miss_reason
         record.endpoint = self.upstream
         record.elapsed_s = elapsed
         is_exported = path.tracer is not None and path.tracer.exports(record)

@@ -7,6 +7,7 @@ memoizes on the head.
 from functools import partial
 from typing import Any, Final
 
+from agent.cache.http import cache_status, miss_reasons
 from agent.cache.http.rules import may_lookup, primary_key, site_key_suffix
 from agent.core.http import fields as f
 from agent.core.http.errors import BadMessage
@@ -404,10 +405,7 @@ def dispatch(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) -> No
             exchange.plan = request_plan
             _LOOKUP.run(exchange, policy)
             return
-        exchange.outcome = counters.BYPASS
-        if exchange.record is not None:
-            note_lookup(exchange.record, exchange.started, "the cache serves only GET and HEAD without a body", "RFC 9111 4")
-        exchange.cache_status = b"pilotfish; fwd=method" if head.method not in (b"GET", b"HEAD") else b"pilotfish; fwd=bypass"
+        _note_bypass(exchange, "bypass" if head.method == b"GET" or head.method == b"HEAD" else "method", "RFC 9111 4")
     start_forward(exchange, policy)
 
 
@@ -415,11 +413,17 @@ def _bypass_cache(exchange: Exchange, target: RouteTarget, policy: RoutePolicy) 
     """Forward a request on an authenticated connection, whose response may depend on the user although no header names one."""
     exchange.plan = RequestPlan(target, policy)
     if policy.cache.enabled:
-        exchange.outcome = counters.BYPASS
-        exchange.cache_status = b"pilotfish; fwd=bypass"
-        if exchange.record is not None:
-            note_lookup(exchange.record, exchange.started, "the connection is authenticated with NTLM or Negotiate", "RFC 4559 6")
+        _note_bypass(exchange, "connection-auth", "RFC 4559 6")
     start_forward(exchange, policy)
+
+
+def _note_bypass(exchange: Exchange, reason: str, section: str) -> None:
+    exchange.outcome = counters.BYPASS
+    exchange.miss_reason = reason
+    fwd = b"method" if reason == "method" else b"bypass"
+    exchange.cache_status = cache_status.forwarded(fwd, 0, stored=False, joined=False, miss_reason=reason)
+    if exchange.record is not None:
+        note_lookup(exchange.record, exchange.started, miss_reasons.MEANING[reason], section)
 
 
 def _try_await_discovery(exchange: Exchange) -> bool:

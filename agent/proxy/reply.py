@@ -181,6 +181,8 @@ class Reply(ResponseSink):
         self.policy: RoutePolicy | None = plan.policy
         self.outcome = counters.PASS
         self.cache_status = b""
+        self.miss_reason = ""
+        """Why the cache did not serve the request: a name from `agent.cache.http.miss_reasons`."""
         self.status = 0
         self.grpc_status = -1
         self.flag = ""

@@ -9,8 +9,8 @@ const TONES = { failed: "bad", rejected: "warn", "not cached": "plain" };
 export function requests({ recent }) {
   if (!recent.capacity) return [h("p", { class: "note" }, "No requests are recorded, because ", h("code", {}, "why.recent"), " is 0.")];
   if (!recent.requests) return [h("p", { class: "note" }, "No requests yet.")];
-  const scope = `the last ${plural(recent.requests, "request")}`;
-  if (!recent.groups.length) return [h("p", { class: "note" }, `None of ${scope} failed or was refused by the cache.`)];
+  const scope = `the ${plural(recent.requests, "request")} on record`;
+  if (!recent.groups.length) return [h("p", { class: "note" }, `None of ${scope} failed or missed the cache.`)];
   const omitted = recent.omitted_groups ? ` ${plural(recent.omitted_groups, "more reason")} omitted.` : "";
   return [
     h("p", { class: "note" }, `The latest example of each reason, among ${scope}.${omitted} For any other, run `, h("code", {}, "pilotfish why URL")),

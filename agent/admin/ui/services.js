@@ -26,6 +26,7 @@ function card(service, clustered) {
 }
 
 function condition(row) {
+  if (row.condition === "usable" && row.breaker === "half-open") return ["will probe on the next request", "warn"];
   const label = row.condition === "ejected" ? `ejected ${row.ejected_for_s.toFixed(0)} s` : row.condition;
   return [label, row.condition === "usable" ? "good" : row.condition === "throttled" ? "warn" : "bad"];
 }

@@ -34,11 +34,14 @@ export class Summary {
     const hits = caches.reduce((sum, row) => sum + row.hits, 0);
     const endpoints = view.services.flatMap((service) => service.endpoints);
     const usable = endpoints.filter((row) => row.condition === "usable" || row.condition === "throttled").length;
-    const breakers = view.services.flatMap((service) => [service, ...service.route_breakers]).filter((one) => one.breaker === "open").length;
+    const guards = view.services.flatMap((service) => [service, ...service.route_breakers]);
+    const breakers = guards.filter((one) => one.breaker === "open").length;
+    const probing = [...guards, ...endpoints].filter((one) => one.breaker === "half-open").length;
     const empty = view.services.filter((service) => !service.endpoints.length).length;
     const faults = [
       endpoints.length > usable && `${count(endpoints.length - usable)} unavailable`,
       breakers > 0 && plural(breakers, "open breaker"),
+      probing > 0 && `${plural(probing, "breaker")} awaiting a probe`,
       empty > 0 && `${plural(empty, "service")} with none`,
     ].filter(Boolean);
     const rtt = median(view.members.map((row) => row.rtt_ms).filter((value) => value !== null));
@@ -50,7 +53,7 @@ export class Summary {
     }
     found.push(tile("egress requests/s", this.rates.length ? count(this.rates.at(-1)) : "–", `ingress: ${count(this.ingress)}/s, ${count(status.in_flight)} in flight`, "plain", this.rates));
     found.push(tile("hit ratio", percent(asked ? hits / asked : null), view.clustered ? "of all members' caches" : "of this agent's cache", "plain"));
-    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, faults.join(", ") || (usable ? "all available" : "none configured"), endpoints.length > usable || breakers ? "bad" : usable && !empty ? "good" : "plain"));
+    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, faults.join(", ") || (usable ? "all available" : "none configured"), endpoints.length > usable || breakers ? "bad" : probing ? "warn" : usable && !empty ? "good" : "plain"));
     return found;
   }
 }

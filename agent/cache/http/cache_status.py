@@ -4,6 +4,7 @@ from typing import Final
 
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import fresh_for_s
+from agent.cache.http.miss_reasons import NOTHING_STORED
 
 NAME = b"pilotfish"
 
@@ -18,24 +19,24 @@ def stale(entry: Entry, now: float, status: int) -> bytes:
     return b"%b; hit; ttl=%d; fwd=stale; fwd-status=%d" % (NAME, int(fresh_for_s(entry, now)), status)
 
 
-def forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> bytes:
-    """A forwarded request. `status` is the upstream's status, or 0 if not yet known."""
+def forwarded(reason: bytes, status: int, stored: bool, joined: bool, miss_reason: str) -> bytes:
+    """A forwarded request. `status` is the upstream's status, or 0 if not yet known. `miss_reason` is a name from `miss_reasons`."""
     key = status << 2 | stored << 1 | joined
-    values = _forwarded.setdefault(reason, {})
+    values = _forwarded.setdefault(reason, {}).setdefault(miss_reason, {})
     value = values.get(key)
     if value is None:
-        value = _make_forwarded(reason, status, stored, joined)
+        value = _make_forwarded(reason, status, stored, joined, miss_reason)
         if len(values) < VALUES_MAX:
             values[key] = value
     return value
 
 
-VALUES_MAX: Final = 256
-_forwarded: Final[dict[bytes, dict[int, bytes]]] = {}
-"""Memoized values by reason, then by the packed remaining arguments."""
+VALUES_MAX: Final = 64
+_forwarded: Final[dict[bytes, dict[str, dict[int, bytes]]]] = {}
+"""Memoized values by the two reasons, then by the packed remaining arguments."""
 
 
-def _make_forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> bytes:
+def _make_forwarded(reason: bytes, status: int, stored: bool, joined: bool, miss_reason: str) -> bytes:
     value = NAME + b"; fwd=" + reason
     if status:
         value += b"; fwd-status=%d" % status
@@ -43,12 +44,15 @@ def _make_forwarded(reason: bytes, status: int, stored: bool, joined: bool) -> b
         value += b"; stored"
     if joined:
         value += b"; collapsed"
+    if miss_reason != NOTHING_STORED and miss_reason.encode() != reason:  # otherwise `fwd` says as much
+        value += b"; detail=" + miss_reason.encode()
     return value
 
 
-def shared(entry: Entry, now: float, where: bytes, why: bytes) -> bytes:
+def shared(entry: Entry, now: float, where: bytes, why: bytes, stored: bool) -> bytes:
     """A hit in a remote cache, which is listed first because it is closer to the origin (RFC 9211 section 2)."""
-    return b"%b-%b; hit; ttl=%d, %b; fwd=%b; stored" % (NAME, where, int(fresh_for_s(entry, now)), NAME, why)
+    value = b"%b-%b; hit; ttl=%d, %b; fwd=%b" % (NAME, where, int(fresh_for_s(entry, now)), NAME, why)
+    return value + b"; stored" if stored else value
 
 
 def collapsed(value: bytes) -> bytes:

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from agent.cache.eviction.miss_cost import weighted_cost
+from agent.cache.http import miss_reasons
 from agent.cache.http.config import CachePolicy
 from agent.cache.http.credentials import CREDENTIALS
 from agent.cache.http.directives import Directives, parse_cache_control, parse_targeted
@@ -81,7 +82,8 @@ def decide_storage(request: RequestHead, response: ResponseHead, policy: CachePo
         return Storage(store=False, rule="status-needs-explicit-freshness", section="RFC 9111 3")
     windowed = rules.stale_if_error > 0 or rules.stale_while_revalidate > 0
     if lifetime.seconds <= 0.0 and not validator and not windowed:
-        return Storage(store=False, rule="no-freshness-and-no-validator", section="RFC 9111 3")
+        rule = "response-no-cache" if rules.no_cache else miss_reasons.of_zero_lifetime(lifetime.rule)
+        return Storage(store=False, rule=rule, section="RFC 9111 3")
     stated = stated_lifetime(response, directives, targeted, date)
     if _is_live_event_stream(response, rules, stated):
         return Storage(store=False, rule="event-stream", section="RFC 9111 3")
@@ -118,10 +120,27 @@ def obeys_sharing_rule(entry: Entry) -> bool:
     """Return whether another agent's entry reaches only the callers that may have it. Release 0.9 shares more than that."""
     if CREDENTIALS in entry.vary or is_public_key(entry.key):
         return True
+    rules, stated = _stated_in(entry)
+    return _is_public(rules, stated)
+
+
+def _stated_in(entry: Entry) -> tuple[Directives, Lifetime | None]:
     response = ResponseHead(1, entry.fields, f.CACHE_CONTROL, entry.status, entry.reason)
     directives = directives_of(response)
     targeted = _targeted_of(response)
-    return _is_public(targeted or directives, stated_lifetime(response, directives, targeted, _date_of(response, entry.stored_at)))
+    return targeted or directives, stated_lifetime(response, directives, targeted, _date_of(response, entry.stored_at))
+
+
+def why_never_fresh(entry: Entry) -> str:
+    """Return the miss reason of an entry that needs validation from its first moment, or an empty string."""
+    if entry.no_cache:
+        return "response-no-cache"
+    if entry.fresh_until > entry.stored_at:
+        return ""
+    stated = _stated_in(entry)[1]
+    if stated is not None and stated.seconds <= 0.0:
+        return miss_reasons.of_zero_lifetime(stated.rule)
+    return "no-lifetime" if entry.fresh_until <= entry.age_base or entry.fresh_until == entry.stored_at else "stale-on-arrival"
 
 
 def _refusal(request: RequestHead, response: ResponseHead, rules: Directives, policy: CachePolicy) -> Storage | None:

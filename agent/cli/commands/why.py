@@ -71,6 +71,8 @@ def as_text(found: Explanation) -> str:
     lines = [f"{ask['method']} http://{ask['authority']}{ask['target']} -> {found['status']} ({found['outcome']}) in {took}"]
     if found.get("flag"):
         lines.append(f"  {found['flag']}: {found['flag_meaning']}; {found['detail']}")
+    if found.get("miss_reason"):
+        lines.append(f"  not served from the cache ({found['miss_reason']}): {found['miss_meaning']}")
     for step in found["steps"]:
         at = f"{step['at_ms']:8.3f} ms" if "at_ms" in step else " " * 11
         fields = {key: value for key, value in step.items() if key not in ("step", "at_ms", "compared")}

@@ -18,6 +18,7 @@ from agent.proxy.cache.purge_record import record_purge
 from agent.proxy.datapath import DataPath, RoutePolicy
 
 _NO_STORE: Final = Storage(store=False, rule="no-store", section="RFC 9111 5.2.2.5")
+_UNCOALESCED: Final = Storage(store=False, rule="uncoalesced", section="hit-for-pass")
 PASS_S: Final = 60.0
 """Seconds for which coalescing stays off after each uncacheable response. A long period is safe because a cacheable response ends it
 immediately, whereas needless coalescing doubles latency.
@@ -56,7 +57,7 @@ def personal_mark(key: bytes) -> bytes:
 
 
 def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response: ResponseHead, flight: bytes) -> Storage:
-    """Handle the response to a hit-for-pass request. A cacheable response re-enables coalescing for its key."""
+    """Handle the response to a hit-for-pass request. A cacheable one is not stored, but re-enables coalescing for its key."""
     now = path.wall()
     if response.flags & f.CACHE_CONTROL:
         rules = directives_of(response)
@@ -66,7 +67,8 @@ def after_pass(path: DataPath, policy: RoutePolicy, head: RequestHead, response:
     decision = storage_of(path, policy, head, response, now)
     if decision.store:
         path.hit_for_pass.pop(digest_if_long(flight), None)
-    elif predicts_uncacheable(response.status, decision.rule):
+        return _UNCOALESCED
+    if predicts_uncacheable(response.status, decision.rule):
         note_pass(path.hit_for_pass, flight, now, response.status)
     return decision
 

@@ -6,11 +6,12 @@ An uncacheable response goes to the first client only. The others then send thei
 from typing import Final
 
 from agent.cache.http import cache_status
-from agent.cache.http.credentials import CREDENTIALS, credentials_of
+from agent.cache.http.credentials import CREDENTIALS, credentials_of, is_personal
 from agent.cache.http.entry import Entry
+from agent.cache.http.miss_reasons import CREDENTIALS_DIFFER, NO_ROOM, TOO_LARGE
 from agent.cache.http.partial_content import completed, completes
 from agent.cache.http.rules import HIT, evaluate, may_serve_stale_on_error
-from agent.cache.http.storability import Storage, make_entry, unshared_fields
+from agent.cache.http.storability import Storage, make_entry, unshared_fields, why_never_fresh
 from agent.cache.http.validation import fields_for_requester, merge_304
 from agent.core.http.fields import CONDITIONAL, SET_COOKIE, Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
@@ -69,21 +70,40 @@ class Fill(Flight):
         may_get_304 = self.head.flags & CONDITIONAL != 0
         self.unshared = fields_for_requester(head) if may_get_304 else unshared_fields(head, decision, policy.cache)
         self.length = head.content_length if head.body == LENGTH else 0 if head.body == NO_BODY else -1
-        if self.length > self.path.store.object_bytes_max:
-            self.storing = False
-            self._close_to_readers()
-            self._lost(unshared=True)
+        self.miss_reason = why_never_fresh(entry)
+        store = self.path.store
+        if self.length > store.object_bytes_max:
+            self._stop_storing(TOO_LARGE)
+        # Only its end shows whether a body of unknown length fits, and whether a personal copy is admitted.
+        fits = 0 <= self.length <= min(store.filling_max - store.filling, store.size_bytes // 2)
+        self.will_store = self.storing and fits and not is_personal(entry.vary, entry.variant) and not self._purged()
         return entry
+
+    def _stop_storing(self, reason: str) -> None:
+        self.storing = False
+        self._note_not_stored(reason)
+        self._close_to_readers()
+        self._lost(unshared=True)
+
+    def _note_not_stored(self, reason: str) -> None:
+        """Correct the readers' records for a response that the rules allow to store."""
+        self.miss_reason = reason
+        storage = Storage(store=False, rule=reason, section="")
+        for reader in self.readers:
+            record = reader.record
+            if record is not None and record.storage is not None:
+                storage.kept_apart_by = record.storage.kept_apart_by
+            reader.note_storage(storage)
 
     def on_found(self, entry: Entry, where: bytes) -> bool:
         """Complete the fill with a hit from a peer or tier. Returns False if the key was purged or the fill is no longer waiting."""
         if self.state != WAITING or self._purged():
             return False
         now = self.path.wall()
-        self.path.store.put(entry)
+        is_stored = self.path.store.put(entry)
         self.state = DONE
         self._close_to_readers()
-        value = cache_status.shared(entry, now, where, self.fwd)
+        value = cache_status.shared(entry, now, where, self.fwd, is_stored)
         leader, self.leader = self.leader, None
         readers, self.readers = self.readers, []
         mismatched = []
@@ -127,10 +147,8 @@ class Fill(Flight):
         self.leaver.refetch(self)
 
     def _record_decision(self, decision: Storage) -> None:
-        leader = self.leader
-        if leader is not None and leader.record is not None:
-            leader.record.storage_at = self.path.now
-            leader.record.storage = decision
+        if self.leader is not None:
+            self.leader.note_storage(decision)
 
     def _on_validated(self, stale: Entry, head: ResponseHead, now: float) -> None:
         merged = merge_304(stale, head, self.head, self.policy.cache, self.requested_at, now)
@@ -138,14 +156,16 @@ class Fill(Flight):
             self._serve_once(stale, head, now)
             return
         merged.request_started_at = self.request_started_at
+        self.miss_reason = why_never_fresh(merged)
+        is_stored = False
         if self._purged():
             self.path.store.remove(stale)
+            self._note_not_stored("purged")
             self._lost(unshared=False)
         else:
-            self._store(merged)
+            is_stored = self._store(merged)
         self.state = DONE
         self._close_to_readers()
-        value = cache_status.forwarded(b"stale", 304, stored=True, joined=False)
         readers, self.readers = self.readers, []
         mismatched = []
         for reader in readers:
@@ -154,16 +174,16 @@ class Fill(Flight):
                 continue
             reader.source = None
             reader.outcome = counters.REVALIDATED
-            if reader is self.leader:
-                serve_entry(reader, merged, now, value, fields_for_requester(head))
-            else:
-                serve_entry(reader, merged, now, cache_status.collapsed(value))
+            is_leader = reader is self.leader
+            value = self._cache_status(reader, b"stale", 304, stored=is_stored, collapsed=not is_leader)
+            serve_entry(reader, merged, now, value, fields_for_requester(head) if is_leader else None)
         if mismatched:
             self._release_mismatched(mismatched, merged)
 
     def _serve_once(self, stale: Entry, head: ResponseHead, now: float) -> None:
         """Give the leader the stored body with the fields of a 304 that forbids storing, and release the other readers."""
         self.path.store.remove(stale)
+        self._note_not_stored("not-storable-304")
         self.state = DONE
         self._close_to_readers()
         self._lost(unshared=True)
@@ -174,13 +194,16 @@ class Fill(Flight):
             leader.source = None
             leader.outcome = counters.REVALIDATED
             stale.age_base = now
-            serve_entry(leader, stale, now, cache_status.forwarded(b"stale", 304, stored=False, joined=False), fields_for_requester(head))
+            value = self._cache_status(leader, b"stale", 304, stored=False, collapsed=False)
+            serve_entry(leader, stale, now, value, fields_for_requester(head))
         if others:
             ReleaseGate(self.leaver, others).open()
 
     def _store(self, entry: Entry) -> bool:
         """Store and publish an entry, and return whether it was stored. A personal copy that is not worth storing goes nowhere."""
         is_stored = self.path.store.put(entry)
+        if not is_stored:
+            self._note_not_stored(CREDENTIALS_DIFFER if entry.is_personal else NO_ROOM)
         if is_stored or not entry.is_personal:
             self._kept(entry)
         else:
@@ -229,7 +252,7 @@ class Fill(Flight):
 
     def _start_readers(self, entry: Entry, now: float, status: int) -> None:
         self.state = STREAMING
-        self.status_value = cache_status.forwarded(self.fwd, status, self.storing, joined=False)
+        self.upstream_status = status
         mismatched = []
         for reader in list(self.readers):
             if reader is not self.leader and not self._selects(reader, entry):
@@ -255,7 +278,7 @@ class Fill(Flight):
         self.readers = [leader] if leader is not None else []
         if leader is not None:
             leader.outcome = counters.MISS
-            leader.cache_status = cache_status.forwarded(self.fwd, head.status, stored=False, joined=False)
+            leader.cache_status = self._cache_status(leader, self.fwd, head.status, stored=False, collapsed=False)
             leader.upstream = self.forward.upstream if self.forward is not None else ""
             leader.send_response(head)
         else:
@@ -279,10 +302,12 @@ class Fill(Flight):
         if self.storing:
             store = self.path.store
             self._charge(self.held + len(piece))
-            if self.total > store.object_bytes_max or store.filling > store.filling_max or len(entry.body) > PIECES_MAX:
-                self.storing = False
-                self._close_to_readers()
-                self._lost(unshared=True)
+            if self.total > store.object_bytes_max:
+                self._stop_storing(TOO_LARGE)
+            elif store.filling > store.filling_max:
+                self._stop_storing(NO_ROOM)
+            elif len(entry.body) > PIECES_MAX:
+                self._stop_storing("too-many-chunks")
         for reader in list(self.readers):
             if not reader.connection.writing_paused:
                 self._advance(reader, entry)
@@ -326,6 +351,8 @@ class Fill(Flight):
             if part is not None:
                 store.remove(part)
         else:
+            if self.storing:
+                self._note_not_stored("purged")
             self._lost(unshared=False)
         for reader in list(self.readers):
             if not reader.over and not reader.connection.writing_paused:
@@ -335,6 +362,8 @@ class Fill(Flight):
 
     def on_abort(self, failure: Failure) -> None:
         self.policy.counters.fills_failed += 1
+        if self.storing and self.state == STREAMING:
+            self._note_not_stored("incomplete")
         self._lost(unshared=False)
         self._finish()
         readers, self.readers = self.readers, []
@@ -353,5 +382,5 @@ class Fill(Flight):
         readers, self.readers = self.readers, []
         for reader in readers:
             reader.source = None
-            reader.cache_status = cache_status.forwarded(self.fwd, failure.status, stored=False, joined=False)
+            reader.cache_status = self._cache_status(reader, self.fwd, failure.status, stored=False, collapsed=False)
             reader.fail(failure)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from agent.cache.http import cache_status
 from agent.cache.http.entry import Entry
+from agent.cache.http.miss_reasons import NOTHING_STORED
 from agent.cache.http.vary import variant_of
 from agent.core.http.fields import Field
 from agent.core.http.head import RequestHead
@@ -115,7 +116,11 @@ class Flight(Source):
         self.watchdog: TimerHandle | None = None
         self.fwd = b"uri-miss"
         """The Cache-Status `fwd` reason (RFC 9211)."""
-        self.status_value = b""
+        self.upstream_status = 0
+        self.will_store = False
+        """Whether the response's head shows that it is stored, provided that it arrives whole."""
+        self.miss_reason = ""
+        """What the response adds to the readers' own reasons: why it is not stored, or never fresh."""
         self.ticket: FillLease | None = None
         """The fill lease on which other agents wait (`agent.proxy.remote_cache`)."""
 
@@ -190,13 +195,18 @@ class Flight(Source):
             ReleaseGate(self.leaver, others).open()
 
     def _start(self, reader: Exchange, entry: Entry, *, collapsed: bool) -> None:
-        value = cache_status.collapsed(self.status_value) if collapsed else self.status_value
+        value = self._cache_status(reader, self.fwd, self.upstream_status, stored=self.will_store, collapsed=collapsed)
         reader.outcome = counters.MISS
         reader.upstream = self.forward.upstream if self.forward is not None else ""
         if not start_streaming(reader, entry, self.length, self.path.wall(), value, [] if collapsed else self.unshared):
             return
         reader.reader_index = self.base
         self._advance(reader, entry)
+
+    def _cache_status(self, reader: Exchange, fwd: bytes, status: int, *, stored: bool, collapsed: bool) -> bytes:
+        """Settle a reader's miss reason, and return its Cache-Status."""
+        reader.miss_reason = self.miss_reason or reader.miss_reason or NOTHING_STORED
+        return cache_status.forwarded(fwd, status, stored, collapsed, reader.miss_reason)
 
     # -- stalls
 

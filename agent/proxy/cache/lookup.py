@@ -3,11 +3,13 @@
 from typing import Final
 
 from agent.cache.http import cache_status
-from agent.cache.http.credentials import CREDENTIALS, credentials_of, has_session_cookie
+from agent.cache.http.credentials import CREDENTIALS, credentials_of, has_session_cookie, is_signed_in
 from agent.cache.http.entry import Entry
 from agent.cache.http.freshness import fresh_for_s
+from agent.cache.http.miss_reasons import CREDENTIALS_DIFFER, NOTHING_STORED
 from agent.cache.http.partial_content import completing_fields, piece_of_part
 from agent.cache.http.rules import HIT, HIT_STALE, evaluate, no_store, only_if_cached
+from agent.cache.http.store import Slot
 from agent.cache.http.validation import revalidation_fields
 from agent.cache.http.vary import variant_in_language, variant_of
 from agent.core.http import fields as f
@@ -42,6 +44,7 @@ class Lookup(WaiterDispatcher):
         now = path.wall()
         flight = exchange.plan.key
         fwd = b"uri-miss"
+        exchange.miss_reason = NOTHING_STORED
         entry: Entry | None = None
         slot = path.store.find(flight)
         if slot is not None:
@@ -51,6 +54,7 @@ class Lookup(WaiterDispatcher):
                 entry = slot.variants.get(variant)
                 flight = flight + b"\x00" + variant
                 fwd = b"vary-miss"
+                exchange.miss_reason = CREDENTIALS_DIFFER if _differs_in_credentials(slot, variant) else "other-variant"
                 if exchange.record is not None and CREDENTIALS in slot.vary:
                     exchange.record.personal_under = policy.cache
                 if entry is None and policy.cache.vary_language == "select":
@@ -61,6 +65,7 @@ class Lookup(WaiterDispatcher):
                             entry = None
         elif head.flags & f.CREDENTIAL and passes_now(path.hit_for_pass, personal_mark(flight), now):
             flight = flight + b"\x00" + credentials_of(head, policy.cache)  # another caller's fill would be of no use
+            exchange.miss_reason = CREDENTIALS_DIFFER
         part: Entry | None = None
         if entry is None and path.store.parts and head.method == b"GET":
             part = path.store.find_part(exchange.plan.key, head, policy.cache)
@@ -100,6 +105,7 @@ class Lookup(WaiterDispatcher):
         verdict = evaluate(entry, exchange.head, now)
         if exchange.record is not None:
             note_lookup(exchange.record, exchange.started, verdict.rule, verdict.section, now - entry.age_base, fresh_for_s(entry, now))
+        exchange.miss_reason = "expired" if verdict.kind == HIT_STALE else verdict.rule
         if verdict.kind != HIT and (verdict.kind != HIT_STALE or not flight):
             return False
         if verdict.kind == HIT_STALE and flight not in path.fills and has_session_cookie(exchange.head, policy.cache):
@@ -123,9 +129,10 @@ class Lookup(WaiterDispatcher):
         head = exchange.head
         if head.method != b"GET" or (head.flags & f.RANGE and stale is None):
             exchange.outcome = counters.MISS
-            if part is not None:
-                fwd = b"partial"
-            exchange.cache_status = cache_status.forwarded(fwd, 0, stored=False, joined=False)
+            exchange.fwd = b"partial" if part is not None else fwd
+            if stale is None:
+                exchange.miss_reason = "range" if head.method == b"GET" else "head"
+            exchange.cache_status = cache_status.forwarded(exchange.fwd, 0, stored=False, joined=False, miss_reason=exchange.miss_reason)
             start_forward(exchange, policy)
             return
         alone = bool(head.flags & f.CONDITIONAL and stale is None) or bool(head.flags & f.CACHE_CONTROL and no_store(head))
@@ -208,7 +215,9 @@ class Lookup(WaiterDispatcher):
         if policy is None or exchange.over:
             return
         exchange.outcome = counters.MISS
-        exchange.cache_status = cache_status.forwarded(b"miss", 0, stored=False, joined=True)
+        exchange.fwd = b"miss"
+        exchange.miss_reason = "uncoalesced"
+        exchange.cache_status = cache_status.forwarded(b"miss", 0, stored=False, joined=True, miss_reason=exchange.miss_reason)
         start_forward(exchange, policy)
 
     def regroup(self, exchange: Exchange, vary: tuple[bytes, ...]) -> None:
@@ -216,6 +225,7 @@ class Lookup(WaiterDispatcher):
         if policy is None or exchange.over:
             return
         exchange.source = None
+        exchange.miss_reason = CREDENTIALS_DIFFER
         flight = exchange.plan.key + b"\x00" + variant_of(vary, exchange.head, policy.cache)
         self._to_upstream(exchange, policy, flight, None, None, b"vary-miss", exchange.path.wall())
 
@@ -230,6 +240,13 @@ class Lookup(WaiterDispatcher):
         fill.leader = leader
         fill.head = leader.head  # the response belongs to the credentials that fetch it
         self._fetch(fill, leader, fill.policy, None)
+
+
+def _differs_in_credentials(slot: Slot, variant: bytes) -> bool:
+    """Whether credentials may be what keeps the request from the stored variants. A digest stands for them, and for Vary: Cookie."""
+    if not is_signed_in(variant):
+        return slot.vary == (CREDENTIALS,)
+    return CREDENTIALS in slot.vary or b"cookie" in slot.vary
 
 
 def _note_miss(exchange: Exchange, reason: str, section: str) -> None:

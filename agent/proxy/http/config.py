@@ -89,4 +89,4 @@ class WhyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     header: bool = False
     """Let ``X-Pilotfish-Why: 1`` return the agent's decisions instead of the response."""
     recent: Count = 1024
-    """How many of the latest requests ``GET /why?id=`` can explain. 0 keeps none."""
+    """How many of the latest requests ``GET /why?id=`` can explain, besides the last failure of each kind. 0 keeps none."""

@@ -528,8 +528,8 @@ class Cluster(EndpointSet):
             "policy": self.service.balance.policy,
             "in_flight": self.in_flight,
             "panic": self.panic,
-            "breaker": STATE_NAMES[self.breaker.state],
-            "route_breakers": [{"route": key[0], "breaker": STATE_NAMES[one.state]} for key, one in self.route_breakers.items()],
+            "breaker": self.breaker.state_name(now),
+            "route_breakers": [{"route": key[0], "breaker": one.state_name(now)} for key, one in self.route_breakers.items()],
             "concurrency_limit": round(self.concurrency.limit, 1),
             "retries_in_flight": self.budget.spent,
             "refused": {

@@ -5,7 +5,7 @@ from math import exp
 from sys import intern
 from typing import Final
 
-from agent.core.breaker import HALF_OPEN, OPEN, SLOW_CONNECT_S, STATE_NAMES, CircuitBreaker
+from agent.core.breaker import HALF_OPEN, SLOW_CONNECT_S, CircuitBreaker
 from agent.core.breaker_config import Breaker
 from agent.core.statuses import EndpointCondition, EndpointStatus
 from agent.proxy.routing.config import Balance, Outlier
@@ -452,7 +452,7 @@ class Endpoint:
             return "ejected"
         if not self.healthy:
             return "unhealthy"
-        if self.breaker.state == OPEN:
+        if self.breaker.state_name(now) == "open":
             return "breaker open"
         return "throttled" if self.throttled_until > now else "usable"
 
@@ -469,7 +469,7 @@ class Endpoint:
             "healthy": self.healthy,
             "ejected_for_s": round(max(self.ejected_until - now, 0.0), 3),
             "ejections": self.ejected_total,
-            "breaker": STATE_NAMES[self.breaker.state],
+            "breaker": self.breaker.state_name(now),
             "latency_ms": round(self.response_s * 1000, 3) if self.response_s >= 0.0 else None,
             "ewma_ms": round(self.ewma_s * 1000, 3),
             "measured": self.measured,

@@ -7,6 +7,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
+from agent.cache.http import miss_reasons
 from agent.cache.http.credentials import credential_names, how_to_share
 from agent.core.breaker import STATE_NAMES
 from agent.proxy.flags import MEANING
@@ -101,7 +102,24 @@ def explain(agent_id: str, record: RequestRecord) -> Explanation:
     }
     if record.grpc_status >= 0:
         explanation["grpc_status"] = grpc.NAMES[record.grpc_status]
+    if reason := miss_reason_of(record):
+        explanation["miss_reason"] = reason
+        explanation["miss_meaning"] = _miss_meaning(record, reason)
     return explanation
+
+
+def miss_reason_of(record: RequestRecord) -> str:
+    """Return the name of the reason why the cache did not serve a forwarded request, or an empty string."""
+    outcome = OUTCOMES[record.outcome]
+    if outcome == "pass":
+        return miss_reasons.DISABLED if record.status else ""
+    return record.miss_reason if outcome in ("miss", "revalidated", "bypass") else ""
+
+
+def _miss_meaning(record: RequestRecord, reason: str) -> str:
+    meaning = miss_reasons.MEANING.get(reason, reason)
+    names = _kept_apart_by(record) if reason == miss_reasons.CREDENTIALS_DIFFER else []
+    return f"{meaning} ({', '.join(names)}); {how_to_share(names)}" if names else meaning
 
 
 def _settings(record: RequestRecord) -> dict[str, dict[str, Any]]:

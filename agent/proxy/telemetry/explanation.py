@@ -29,6 +29,9 @@ class Explanation(TypedDict):
     grpc_status: NotRequired[str]
     outcome: str
     cache_status: NotRequired[str]
+    miss_reason: NotRequired[str]
+    """Why the cache did not serve the request, as in the `detail` of Cache-Status. Absent if it did, or if the agent itself responded."""
+    miss_meaning: NotRequired[str]
     flag: NotRequired[str]
     flag_meaning: NotRequired[str]
     detail: NotRequired[str]

@@ -44,6 +44,7 @@ class RequestRecord:
         self.failure = ""
         self.detail = ""
         self.cache_status = b""
+        self.miss_reason = ""
         self.endpoint = ""
         self.elapsed_s = 0.0
         self.lookup_at = 0.0

@@ -1,4 +1,4 @@
-// Number formatting.
+// Formats numbers and errors.
 
 export function ms(value) {
   if (value === null || value === undefined) return "–";
@@ -17,6 +17,17 @@ export function bytes(value) {
 
 export function count(value) {
   return Math.round(value).toLocaleString("en");
+}
+
+/** A rate that is low must not read as none. */
+export function rate(value) {
+  return value > 0 && value < 10 ? String(Number(value.toPrecision(2))) : count(value);
+}
+
+/** Browsers say only "signal timed out" or "Failed to fetch". */
+export function problem_of(error) {
+  if (error.name === "TimeoutError") return "no response in time";
+  return /^(Failed to fetch|Load failed|NetworkError)/.test(error.message) ? "the server cannot be reached" : error.message;
 }
 
 export function plural(value, noun) {

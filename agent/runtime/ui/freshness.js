@@ -1,14 +1,16 @@
 // The status line in a page's header. A page that has stopped updating is greyed out, and says how old its data is.
 
 import { h } from "./dom.js";
-import { ago, clock } from "./format.js";
+import { ago, clock, problem_of } from "./format.js";
 
 const GRACE_MS = 3000;
 
 export class Freshness {
   constructor() {
     this.banner = h("p", { id: "age", hidden: true });
-    document.querySelector("header").append(this.banner);
+    const header = document.querySelector("header");
+    header.append(this.banner);
+    new ResizeObserver(() => document.documentElement.style.setProperty("--header-height", `${header.offsetHeight}px`)).observe(header);
     this.reset("connecting", "");
     setInterval(() => this.render(), 1000);
   }
@@ -25,9 +27,8 @@ export class Freshness {
     this.render();
   }
 
-  /** Browsers call a timeout "signal timed out". */
   failed(error) {
-    this.word = `request failed: ${error.name === "TimeoutError" ? "no response in time" : error.message}`;
+    this.word = `request failed: ${problem_of(error)}`;
     this.tone = "bad";
     this.render();
   }

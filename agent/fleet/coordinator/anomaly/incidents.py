@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from agent.core.units import Count
 from agent.fleet.coordinator.anomaly.monitor import Monitor, Symptom
 from agent.fleet.coordinator.anomaly.observations import Observation, Traffic, TrafficMeter
-from agent.fleet.coordinator.anomaly.root_cause import TRAFFIC, Cause, Graph, rank_causes
+from agent.fleet.coordinator.anomaly.root_cause import TRAFFIC, Cause, Graph, Unit, rank_causes
 
 SERIES_MAX: Final = 600
 EDGES_MAX: Final = 2_000
@@ -245,7 +245,8 @@ class Analyzer:
         if all(symptom.metric == TRAFFIC for symptom in incident.symptoms):  # unlike faults, load propagates from caller to callee
             incident.causes = [Cause(lead.service, 1.0, f"requests per second went from {lead.typical:.4g} to {lead.value:.4g}")]
         elif lead.metric != TRAFFIC and baseline[lead.service, lead.metric]:
-            ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at, in_seconds=lead.metric == "latency")
+            unit: Unit = "seconds" if lead.metric == "latency" else "ratio"
+            ranking = rank_causes(series, baseline, graph, lead.service, lead.metric, lead.started_at, unit=unit)
             incident.causes = [cause for cause in ranking[:5] if cause.score >= 0.05]
             if lead.metric == "latency":
                 incident.causes = [

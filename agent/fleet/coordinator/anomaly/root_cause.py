@@ -11,7 +11,7 @@ from contextlib import suppress
 from heapq import nlargest
 from math import sqrt
 from statistics import fmean, median
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -158,8 +158,17 @@ def _shifts(incident: Metrics, baseline: Metrics, service: str, metric: str, at:
     }
 
 
+type Unit = Literal["seconds", "ratio", "unknown"]
+
+
+def _with_unit(value: float, unit: Unit) -> str:
+    if unit == "seconds":
+        return f"{1000 * value:,.1f} ms"
+    return f"{100 * value:.3g} %" if unit == "ratio" else f"{value:.4g}"
+
+
 def rank_causes(
-    incident: Metrics, baseline: Metrics, graph: Graph, service: str, metric: str, at: float, *, in_seconds: bool = False
+    incident: Metrics, baseline: Metrics, graph: Graph, service: str, metric: str, at: float, *, unit: Unit = "unknown"
 ) -> list[Cause]:
     """The most likely cause first. Raises ValueError if the service has no data at that time."""
     shifts = _shifts(incident, baseline, service, metric, at)
@@ -186,7 +195,7 @@ def rank_causes(
     for name, shift in shifts.items():
         share, source = explained.get(name, (0.0, ""))
         score = strengths[name] * max(1 - share, 0.2) * sqrt(min(support.get(name, 0.0) / best_support, 1.0))
-        before, during = (f"{1000 * value:,.1f} ms" if in_seconds else f"{value:.4g}" for value in (shift.before, shift.during))
+        before, during = _with_unit(shift.before, unit), _with_unit(shift.during, unit)
         evidence = f"{metric} went from {before} to {during}"
         if name in suspects:
             evidence += f"; {source} accounts for {share:.0%} of that" if share >= 0.2 else "; no dependency accounts for that"

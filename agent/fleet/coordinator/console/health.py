@@ -31,6 +31,7 @@ SERVICE_AVAILABILITY_MIN: Final = 99.0
 _Point = dict[tuple[str, str, str], float | None]
 """One moment's values, by the scope's kind and name, and the indicator."""
 BEHIND_S: Final = 10.0
+IDLE: Final = "idle"
 Agents = Collection[AgentRecord]
 Reports = Mapping[str, AgentReport]
 """Those of the live agents, by their IDs."""
@@ -59,7 +60,7 @@ def _check_alive(agents: Agents, fleet: Mapping[str, Reading], own_groups: Itera
 
 
 def _summary(reading: Reading, label: str) -> str:
-    return "idle" if reading["value"] is None and not reading["overflow"] else f"{reading['text']} {label}"
+    return IDLE if reading["value"] is None and not reading["overflow"] else f"{reading['text']} {label}"
 
 
 def _consensus(reports: Reports, groups: list[ConsensusReport], latency: Reading) -> Finding | None:
@@ -295,4 +296,6 @@ def _component(name: str, finding: Finding | None, missed: list[str]) -> Compone
         return ComponentHealth(name=name, title=title, panel=panel, state="off", summary="not in use", problems=[])
     finding = finding._replace(warnings=[*finding.warnings, *missed])
     problems = _capped([*finding.failures, *finding.warnings])
-    return ComponentHealth(name=name, title=title, panel=panel, state=finding.state, summary=finding.summary, problems=problems)
+    # A component that is at fault may have no measurement, but is not idle.
+    summary = plural(len(finding.failures) + len(finding.warnings), "problem") if problems and finding.summary == IDLE else finding.summary
+    return ComponentHealth(name=name, title=title, panel=panel, state=finding.state, summary=summary, problems=problems)

@@ -1,6 +1,6 @@
 """The response of `GET /v1/overview`. The OpenAPI description is derived from these types."""
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from agent.core.units import Count
 from agent.fleet.control.core.components import CachingReport, ConsensusReport, EndpointPrediction, RoomsReport
@@ -99,5 +99,7 @@ class Overview(Components):
     counts: dict[str, Count]
     regions: dict[str, dict[str, Count]]
     agents: list[AgentRow]
+    listed_since: NotRequired[float | None]
+    """The coordinator's start, while agents that died before it would still be listed if the store were not in memory."""
     services: list[ServiceRow]
     health: FleetHealth

@@ -15,6 +15,7 @@ from agent.fleet.coordinator.console.health import HealthMonitor
 from agent.fleet.coordinator.console.overview import AgentRow, Overview, ServiceRow
 from agent.fleet.coordinator.console.targets import finite
 from agent.fleet.coordinator.console.traffic import Counts
+from agent.fleet.coordinator.fleet import FORGET_S
 from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord
 from agent.fleet.coordinator.report import AgentReport
@@ -99,6 +100,7 @@ class ConsolePart(Part):
         super().__init__(context)
         self._bounds_s = bounds_s
         self._monitor = HealthMonitor(context.config, bounds_s)
+        self._started_at = context.wall()
         self._cached: object = None
         self._refresh_lock = asyncio.Lock()
         self._expires_at = float("-inf")
@@ -154,8 +156,11 @@ class ConsolePart(Part):
                 zones[row["zone"]] = zones.get(row["zone"], 0) + 1
         rows.sort(key=lambda row: (row["state"] == "left", row["state"] == "alive" and row["ready"], row["region"], row["zone"], row["id"]))
         own_groups = self.context.own_groups()
+        at = self.context.wall()
+        is_list_new = self.context.config.store.kind == "memory" and at - self._started_at < FORGET_S
         return {
-            "at": self.context.wall(),
+            "at": at,
+            "listed_since": self._started_at if is_list_new else None,
             "counts": counts,
             "regions": regions,
             "agents": rows[:AGENTS_MAX],

@@ -170,3 +170,9 @@ def test_slow_regions_do_not_hide_a_missed_availability():
     failing = agent("us", services={"web": calls(1000, errors=5)})
     health = sample(monitor(performance_targets={"max_latency_ms": 200}), 1, *slow, failing)
     assert [one["text"] for one in health["problems"]][3:] == ["and 2 more", "us: availability is 99.5 %, target ≥ 99.9 %"]
+
+
+def test_cut_replication_is_not_idle():
+    health = sample(monitor(), 1, agent(documents=documents(lag_ms=None, reachable=False)))
+    [tile] = [one for one in health["components"] if one["name"] == "replication"]
+    assert (tile["state"], tile["summary"]) == ("failing", "1 problem")

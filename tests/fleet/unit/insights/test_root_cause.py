@@ -46,3 +46,10 @@ def test_a_percentile_is_traced_through_the_means():
 
 def test_without_traffic_degraded_callers_decide():
     assert best(metric("latency", 1, web=2, api=2, db=2, mail=30)).service == "db"
+
+
+def test_an_error_ratio_is_given_as_a_percentage():
+    series = metric("errors", 0, web=0.3125, api=0.3125, db=0.3125)
+    baseline = {key: points[:4] for key, points in series.items()}
+    [cause, *_] = rank_causes(series, baseline, Graph(EDGES), "web", "errors", 240, unit="ratio")
+    assert cause.evidence.startswith("errors went from 0 % to 31.2 %")

@@ -1,6 +1,7 @@
 // Shows who is signed in, and runs the sign-in form. A token is kept only once the coordinator has accepted it.
 
 import { h, replace } from "./dom.js";
+import { problem_of } from "./format.js";
 import { Refused, get, has_token, use_token } from "./session.js";
 
 const element = (id) => document.getElementById(id);
@@ -51,7 +52,7 @@ export function watch_account(on_change) {
     try {
       await sign_in(element("token").value);
     } catch (error) {
-      open_form(`Cannot sign in: ${error.message}.`, !element("cancel").hidden);
+      open_form(`Cannot sign in: ${problem_of(error)}.`, !element("cancel").hidden);
       return;
     }
     close_form();

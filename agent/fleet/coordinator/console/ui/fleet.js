@@ -1,8 +1,8 @@
 // Services and agents.
 
 import { h, sparkline } from "./dom.js";
-import { ago, bytes, count, ms, percent, plural } from "./format.js";
-import { badge, bar, number, table } from "./parts.js";
+import { ago, bytes, clock, count, ms, percent, plural } from "./format.js";
+import { badge, bar, number, table, warnings } from "./parts.js";
 
 const KEPT = 60;
 const ROWS = 100;
@@ -36,12 +36,16 @@ const TONES = { alive: "good", draining: "warn", suspect: "warn", dead: "bad", l
 
 export function agents(view) {
   const wanted = document.getElementById("wanted").value.toLowerCase().split(/\s+/).filter(Boolean);
-  const words = (row) => [row.id, row.region, row.zone, row.state, row.version, row.config].join(" ").toLowerCase();
+  const words = (row) => [row.id, row.region, row.zone, row.state, row.version].join(" ").toLowerCase();
   const found = view.agents.filter((row) => wanted.every((word) => words(row).includes(word)));
   const total = Object.entries(view.counts).reduce((sum, [name, number_of]) => (name === "not_ready" ? sum : sum + number_of), 0);
   const regions = Object.entries(view.regions).map(([region, zones]) => `${region}: ${Object.entries(zones).map(([zone, number_of]) => `${zone || "–"} ${count(number_of)}`).join(", ")}`);
   const note = `${count(Math.min(found.length, ROWS))} of ${plural(total, "agent")}${regions.length ? `. ${regions.join("; ")}` : ""}`;
-  if (!found.length) return [h("p", { class: "note" }, total ? "No agents match the filter." : "No agents are connected.")];
+  const caveats = warnings([
+    view.listed_since && `The coordinator started at ${clock(view.listed_since)} with an empty memory store, so agents that died before are not listed.`,
+    wanted.length && total > view.agents.length && `The filter covers only ${count(view.agents.length)} agents, the unhealthy ones first. GET /v1/agents lists the others.`,
+  ].filter(Boolean));
+  if (!found.length) return [caveats, h("p", { class: "note" }, total ? "No agents match the filter." : "No agents are connected.")];
   const heads = ["agent", "status", "region", "zone", "agent CPU", "#agent memory", "#host CPU / memory", "#loop lag ms", "#egress/s", "#ingress/s", "#uptime", "version", "configuration"];
   const rows = found.slice(0, ROWS).map((row) =>
     h("tr", { key: row.id },
@@ -51,6 +55,7 @@ export function agents(view) {
       is_reporting(row) ? measurements(row, view.at) : h("td", { colspan: 7, class: "dim" }, "no current measurements"),
       h("td", {}, row.version), h("td", {}, h("code", {}, row.config || "–"))));
   return [
+    caveats,
     h("p", { class: "note" }, `${note}. Agent CPU is relative to one core. Host usage is the container's if it has limits.`),
     h("article", { class: "card" }, table("Agents", heads, rows)),
   ];

@@ -1,5 +1,6 @@
 // Fetches everything that the panels show.
 
+import { problem_of } from "./format.js";
 import { Refused, get } from "./session.js";
 
 const SHARD_SETS_MAX = 20;
@@ -36,7 +37,7 @@ export async function load(caller) {
   for (const [index, name] of Object.keys(SOURCES).entries()) {
     const { value, reason } = results[index];
     if (reason instanceof Refused || reason?.name === "AbortError") throw reason;
-    if (reason) Object.defineProperty(view, name, { get() { throw new Unavailable(reason.message); } });
+    if (reason) Object.defineProperty(view, name, { get() { throw new Unavailable(problem_of(reason)); } });
     else view[name] = value;
   }
   return view;

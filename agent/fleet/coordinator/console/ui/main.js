@@ -33,6 +33,7 @@ const PANELS = {
 };
 
 let view = null;
+let has_unconfirmed_order = false;
 let timer = 0;
 let is_polling = false;
 let is_signed_out = false;
@@ -41,6 +42,7 @@ async function poll() {
   if (is_polling || is_signed_out || document.hidden) return;
   is_polling = true;
   let next_ms = EVERY_MS;
+  const settles_order = has_unconfirmed_order;
   try {
     const caller = await get("/v1/caller");
     if (!caller.can_view) throw new Refused(caller.by ? role_problem(caller) : "");
@@ -48,6 +50,7 @@ async function poll() {
     view = await load(caller);
     observe(view);
     observe_services(view);
+    if (settles_order && Object.keys(view).includes("rollouts")) show_outcome(""); // the cards now show what happened
     events.follow();
     show();
     freshness.updated(view.is_partial ? "partial data" : "live", view.is_partial ? "warn" : "good", EVERY_MS);
@@ -107,14 +110,18 @@ function content_of(render) {
   }
 }
 
+function show_outcome(text, is_unconfirmed = false) {
+  has_unconfirmed_order = is_unconfirmed;
+  document.getElementById("outcome").textContent = text;
+}
+
 async function act({ order, what }) {
-  const outcome = document.getElementById("outcome");
-  replace(outcome);
+  show_outcome("");
   try {
     await post(order);
   } catch (error) {
     const has_no_response = error.name === "TimeoutError" || error instanceof TypeError;
-    replace(outcome, `${what}: ${has_no_response ? "no response, so it may or may not have been applied" : error.message}`);
+    show_outcome(`${what}: ${has_no_response ? "no response, so it may or may not have been applied" : error.message}`, has_no_response);
   }
   poll();
 }

@@ -1,7 +1,7 @@
 // Summary tiles.
 
 import { h, sparkline } from "./dom.js";
-import { bytes, count, percent, plural } from "./format.js";
+import { bytes, clock, count, percent, plural } from "./format.js";
 import { TONES } from "./health.js";
 
 const KEPT = 60;
@@ -34,7 +34,7 @@ export function summary(view) {
   const silent = counts.suspect + counts.dead;
   return [
     tile("fleet", health.status, plural(health.problems?.length ?? 0, "problem"), TONES[health.status]),
-    tile("agents alive", count(counts.alive + counts.draining), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead${counts.draining ? `, ${count(counts.draining)} draining` : ""}`, silent || !(counts.alive + counts.draining) ? "bad" : "good"),
+    tile("agents alive", count(counts.alive + counts.draining), `${count(counts.suspect)} suspect, ${count(counts.dead)} dead${view.listed_since ? ` since ${clock(view.listed_since)}` : ""}${counts.draining ? `, ${count(counts.draining)} draining` : ""}`, silent || !(counts.alive + counts.draining) ? "bad" : "good"),
     tile(`${direction} requests/s`, count(requests), other, "plain", rates),
     tile(`${direction} errors`, percent(requests ? errors / requests : null), `${errors.toFixed(1)} per second`, !requests ? "plain" : errors / requests > 0.01 ? "bad" : "good"),
     tile("highest agent CPU", percent(running.length ? highest("process_cpu") : null), `highest memory: ${running.length ? bytes(highest("process_memory_bytes")) : "–"}`, "plain"),
