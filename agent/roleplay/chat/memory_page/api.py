@@ -12,6 +12,7 @@ from agent.roleplay.chat.characters.model import persona_of
 from agent.roleplay.chat.conversations import forgetting
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.memory_page import model
+from agent.roleplay.chat.memory_page.repetitions import RepetitionFinder
 from agent.roleplay.chat.personas import stories
 from agent.roleplay.chat.personas.context_model import Context, ContextQuery
 from agent.roleplay.chat.personas.model import ConversationEdit, MemorySelection, NewMemory, RecallQuery
@@ -33,6 +34,8 @@ LISTED_MAX: Final = 1000
 """Of chats, and of facts."""
 PAGE_CHATS: Final = 200
 PAGE_MESSAGES: Final = 100
+SEARCHED_PAGES_MAX: Final = 50
+"""Of messages, in one request for repetitions."""
 
 
 class _Chat(Struct):
@@ -83,6 +86,14 @@ def _stored_texts(message: StoredMessage) -> list[str]:
     return list(dict.fromkeys(filter(None, texts)))
 
 
+def _listed_message(message: StoredMessage) -> model.ListedMessage:
+    return model.ListedMessage(message.id, message.author, message.time, _stored_texts(message))
+
+
+def _listed_fact(memory: _Memory) -> model.ListedFact:
+    return model.ListedFact(memory.id, memory.content, str((memory.metadata or {}).get(stories.MEMORY_KEY, "")))
+
+
 def _is_forgotten(message: StoredMessage) -> bool:
     return not any(version.content or version.payload for version in message.versions())
 
@@ -113,7 +124,7 @@ async def _find_chat(calls: PersonaCalls, conversation: str) -> _Chat:
 
 async def _facts(calls: PersonaCalls, user: str, limit: int) -> list[model.ListedFact]:
     found = await calls.query(_Memories, "personas.recall", RecallQuery(limit=limit, user=user))
-    return [model.ListedFact(one.id, one.content, str((one.metadata or {}).get(stories.MEMORY_KEY, ""))) for one in found.memories]
+    return list(map(_listed_fact, found.memories))
 
 
 class MemoryApi:
@@ -169,43 +180,94 @@ class MemoryApi:
         _check_own(user, chat.conversation)
         page = await calls.all_branches(chat.conversation, PAGE_MESSAGES, chat.before)
         stored = [one.message for one in page if not _is_forgotten(one.message)]
-        listed = [model.ListedMessage(one.id, one.author, one.time, _stored_texts(one)) for one in stored]
+        listed = list(map(_listed_message, stored))
         return model.StoredMessages(listed, page[0].position if len(page) == PAGE_MESSAGES else "")
 
     async def pin(self, call: Call, pin: model.NewPin) -> model.ListedFact:
         calls, user = await self._authorize(call)
-        digest = blake2b(f"{pin.story}/{pin.content}".encode(), digest_size=8).hexdigest()
-        metadata = {stories.MEMORY_KEY: pin.story} if pin.story else None
-        memory = NewMemory(pin.content, f"{user}/pin-{digest}", importance=1.0, user=user, metadata=metadata)
-        await calls.call("personas.remember", memory)
-        return model.ListedFact(f"{user}/pin-{digest}", pin.content, pin.story)
+        return await _pin(calls, user, pin)
+
+    async def repetitions(self, call: Call, search: model.RepetitionSearch) -> model.Repetitions:
+        calls, user = await self._authorize(call)
+        return await _find_repetitions(calls, user, search)
 
     async def forget(self, call: Call, what: model.Forgetting) -> model.Forgotten:
         calls, user = await self._authorize(call)
         if what.fact:
-            return await _forget_fact(calls, user, what.fact)
+            return await _forget_fact(calls, user, what.fact, what.replacement)
         if what.story:
             return await _forget_story(calls, user, what.story)
         assert what.conversation is not None
         _check_own(user, what.conversation)
         chat = await _find_chat(calls, what.conversation)
         if what.message:
-            return await _forget_passage(calls, user, chat, what.message)
+            return await _forget_passage(calls, user, chat, what.message, what.replacement)
         await calls.call("conversations.delete", conversation=what.conversation)
         return model.Forgotten(1)
 
 
-async def _has_fact(calls: PersonaCalls, user: str, fact: str) -> bool:
-    found = await calls.query(_Memories, "personas.recall", RecallQuery(user=user, id=fact))
-    return bool(found.memories)
+async def _pin(calls: PersonaCalls, user: str, pin: model.NewPin) -> model.ListedFact:
+    digest = blake2b(f"{pin.story}/{pin.content}".encode(), digest_size=8).hexdigest()
+    metadata = {stories.MEMORY_KEY: pin.story} if pin.story else None
+    memory = NewMemory(pin.content, f"{user}/pin-{digest}", importance=1.0, user=user, metadata=metadata)
+    await calls.call("personas.remember", memory)
+    return model.ListedFact(f"{user}/pin-{digest}", pin.content, pin.story)
 
 
-async def _forget_fact(calls: PersonaCalls, user: str, fact: str) -> model.Forgotten:
-    """A backend may have given a memory of this user any ID."""
-    if not await _has_fact(calls, user, fact):
+async def _message_pages(
+    calls: PersonaCalls, user: str, start: model.SearchPosition | None
+) -> AsyncIterator[tuple[model.SearchPosition, list[StoredMessage]]]:
+    """Yield all the user's messages, by the chats' names and from each chat's end."""
+    names = sorted([chat.id async for chat in _chats(calls, f"{user}/") if start is None or chat.id >= start.conversation])
+    for name in names:
+        before = start.before if start is not None and start.conversation == name else ""
+        while page := await calls.all_branches(name, PAGE_MESSAGES, before):
+            yield model.SearchPosition(name, before), [one.message for one in page]
+            if len(page) < PAGE_MESSAGES:
+                break
+            before = page[0].position
+
+
+async def _find_repetitions(calls: PersonaCalls, user: str, search: model.RepetitionSearch) -> model.Repetitions:
+    finder = RepetitionFinder[model.ListedFact | model.RepeatingMessage](search.text, search.replacement or "")
+    for fact in await _facts(calls, user, LISTED_MAX) if search.start is None else ():
+        finder.compare(fact, fact.content)
+        await asyncio.sleep(0)
+    rest, pages = None, 0
+    async for position, messages in _message_pages(calls, user, search.start):
+        if pages == SEARCHED_PAGES_MAX:
+            rest = model.RepetitionSearch(search.text, search.replacement, position)
+            break
+        pages += 1
+        for listed in map(_listed_message, messages):
+            finder.compare(model.RepeatingMessage(position.conversation, listed), "\n".join(listed.texts))
+            await asyncio.sleep(0)  # analyzing a page of long messages would hold up other users
+    found = finder.found()
+    facts = [one for one in found if isinstance(one, model.ListedFact)]
+    return model.Repetitions(facts, [one for one in found if isinstance(one, model.RepeatingMessage)], rest)
+
+
+async def _forgotten(calls: PersonaCalls, user: str, text: str, replacement: str | None) -> model.Forgotten:
+    """If the search fails, the text is forgotten all the same, and the client can repeat the search."""
+    if not text:
+        return model.Forgotten(1, model.Repetitions([], [], None))
+    search = model.RepetitionSearch(text[: model.SEARCHED_LENGTH_MAX], replacement)
+    try:
+        return model.Forgotten(1, await _find_repetitions(calls, user, search))
+    except ApiError:
+        return model.Forgotten(1, model.Repetitions([], [], search))
+
+
+async def _forget_fact(calls: PersonaCalls, user: str, fact_id: str, replacement: str | None) -> model.Forgotten:
+    """A backend may have given a memory of this user any ID. A replacement is stored first, so that a failure loses nothing."""
+    found = await calls.query(_Memories, "personas.recall", RecallQuery(user=user, id=fact_id))
+    if not found.memories:
         raise ApiError(404, "not_found", "the persona has no such fact about this user", NO)
-    await calls.without_token().call("personas.forget", id=fact)
-    return model.Forgotten(1)
+    fact = _listed_fact(found.memories[0])
+    pinned = await _pin(calls, user, model.NewPin(replacement, fact.story)) if replacement else None
+    if pinned is None or pinned.id != fact_id:
+        await calls.without_token().call("personas.forget", id=fact_id)
+    return await _forgotten(calls, user, fact.content, replacement)
 
 
 async def _forget_story(calls: PersonaCalls, user: str, story: str) -> model.Forgotten:
@@ -216,11 +278,13 @@ async def _forget_story(calls: PersonaCalls, user: str, story: str) -> model.For
     return model.Forgotten(len(chats))
 
 
-async def _forget_passage(calls: PersonaCalls, user: str, chat: _Chat, message_id: str) -> model.Forgotten:
+async def _forget_passage(calls: PersonaCalls, user: str, chat: _Chat, message_id: str, replacement: str | None) -> model.Forgotten:
     """Erase the text of all the message's versions, and of its copies on other branches."""
     found = await calls.query(_Found, "conversations.message", conversation=chat.id, id=message_id)
     if found.message is None:
         raise ApiError(404, "message_not_found", "the chat has no such message", NO)
+    if replacement:
+        await _pin(calls, user, model.NewPin(replacement, stories.story_of(chat.id)))
     kept = KeptMessage(found.message, user)
     if forgetting.is_title_of(kept.message, chat.title):
         await calls.call("conversations.patch_metadata", ConversationEdit({"title": None}, user), conversation=chat.id)
@@ -229,7 +293,7 @@ async def _forget_passage(calls: PersonaCalls, user: str, chat: _Chat, message_i
         for edit in forgetting.erasing_edits(message):
             await calls.call("conversations.edit_message", edit, conversation=chat.id, id=message.id)
     await calls.call("context.gather", ContextQuery(user, conversation=chat.id))  # renews the index
-    return model.Forgotten(1)
+    return await _forgotten(calls, user, "\n".join(_stored_texts(found.message)), replacement)
 
 
 def _is_branch_copy(other: StoredMessage, kept: KeptMessage) -> bool:

@@ -46,6 +46,7 @@ API: Final = typed_api(
     _route("POST", "recall", "Show what a question would recall", model.MemoryQuestion, model.Recollection),
     _route("POST", "messages", "List a chat's stored messages, with their hidden texts", model.ChatSelection, model.StoredMessages),
     _route("POST", "pin", "Store a fact about the user with the highest importance", model.NewPin, model.ListedFact),
-    _route("POST", "forget", "Forget a fact, a passage, a chat or a story", model.Forgetting, model.Forgotten),
+    _route("POST", "forget", "Forget or correct a fact or a passage, or forget a chat or a story", model.Forgetting, model.Forgotten),
+    _route("POST", "repetitions", "Find the user's facts and messages that may repeat a text", model.RepetitionSearch, model.Repetitions),
     name="The persona's name",
 )

@@ -18,6 +18,7 @@ ACTIONS = {
     "recall": {"question": "Who?"},
     "pin": {"content": "Is tall"},
     "forget": {"story": "winter"},
+    "repetitions": {"text": "Is tall"},
 }
 PHONE_WIDTH = 360
 
@@ -77,6 +78,7 @@ def test_a_user_cannot_see_or_forget_a_neighbours_memory(agent, sidecar):
     key = managing_key(sidecar, ann)
     assert request(agent, key, "overview", None).json() == {"user": ann.name, "chats": [], "facts": [], "more": False}
     assert request(agent, key, "recall", {"question": "sister", "story": "winter"}).json() == {"facts": [], "passages": []}
+    assert request(agent, key, "repetitions", {"text": "sister"}).json() == {"facts": [], "messages": [], "rest": None}
     attempts = [{"fact": fact}, {"fact": lore}, {"conversation": neighbour.chat}, {"story": "winter"}]
     assert [request(agent, key, "forget", what).status_code for what in attempts] == [404, 404, 403, 200]
     assert neighbour.message_counts() == [2] and len(neighbour.persona.recall(user=neighbour.name)) == 1
@@ -173,10 +175,10 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         (tmp_path / "page.png").write_bytes(browser.screenshot(PHONE_WIDTH))
         assert browser.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
         browser.evaluate("window.confirm = (text) => { window.asked = text; return false }; 0")
-        browser.evaluate("document.querySelector('#recalled li:nth-child(2) button').click()")
+        browser.evaluate("document.querySelector('#recalled li:nth-child(2) .danger').click()")
         assert "Harbour Lane" in browser.evaluate("window.asked")
         assert "Harbour" in str(ann.persona.context(ann.name, "What is my address?"))
-        click("#recalled li:nth-child(2) button")
+        click("#recalled li:nth-child(2) .danger")
         browser.shows("#status", "Forgotten")
         ann.say([], "Where do I live, at which address?", extra_headers={"Pilotfish-Store": "false"})
         assert "afraid of the sea" in model.recalled and "Harbour" not in model.recalled

@@ -2,22 +2,26 @@
 import { h } from "./dom.js";
 
 const TIMEOUT_MS = 30_000;
+const FACT_LENGTH_MAX = 1000;
+const UNREACHABLE = "the server cannot be reached. Check your connection, and try again.";
 const element = (id) => document.getElementById(id);
 let key = "";
 let openChat = null;
-let forgotten = ""; // the text whose repetitions are offered
+const echoes = new Map(); // the rows of the passages that may repeat a forgotten text
 let overview = { user: "", chats: [], facts: [] };
 
 async function request(path, body) {
   const options = { headers: { Authorization: `Bearer ${key}` }, signal: AbortSignal.timeout(TIMEOUT_MS) };
-  const response = await fetch(`/v1/${path}`, body ? { ...options, method: "POST", body: JSON.stringify(body) } : options);
-  const document = await response.json();
+  const response = await fetch(`/v1/${path}`, body ? { ...options, method: "POST", body: JSON.stringify(body) } : options).catch(() => null);
+  const document = await response?.json().catch(() => null);
+  if (!document || response.status >= 500) throw new Error(UNREACHABLE);
   if (!response.ok) throw new Error(document.error?.message ?? document.detail);
   return document;
 }
 
 const memory = (action, body) => request(`memory/${encodeURIComponent(element("persona").value)}/${action}`, body);
 const story = () => element("story").value;
+const keyOf = ({ fact, conversation, message }) => JSON.stringify([fact, conversation, message]);
 const day = (time) => new Date(time * 1000).toLocaleDateString();
 
 /** A redraw has removed the focused button, so the keyboard goes on from its section. */
@@ -42,42 +46,54 @@ function reporting(handle) {
   };
 }
 
-/** The words by which another passage shows that it repeats this text: long ones, numbers, and names. */
-function tellingWords(text) {
-  const words = [...new Intl.Segmenter(undefined, { granularity: "word" }).segment(text)].filter((one) => one.isWordLike);
-  const isTelling = ({ segment }, index) => segment.length > 4 || /\d|[^\p{Script=Latin}]{2}/u.test(segment) || (index && /^\p{Lu}./u.test(segment));
-  return words.filter(isTelling).map(({ segment }) => segment.toLowerCase());
+/** The agent searches a long history in several requests. */
+async function allRepetitions(first) {
+  const pages = [first];
+  while (pages.at(-1).rest) pages.push(await memory("repetitions", pages.at(-1).rest));
+  const facts = pages.flatMap((page) => page.facts).map((fact) => ({ what: { fact: fact.id }, row: factItem(fact) }));
+  const messages = pages.flatMap((page) => page.messages).map(({ conversation, message }) => ({
+    what: { conversation, message: message.id },
+    row: storedItem(conversation, message),
+  }));
+  return [...facts, ...messages];
 }
 
-/** A reply often says again what the user has just told the character. Returns how many passages may. */
-async function showEchoes() {
-  const { facts, passages } = forgotten ? await memory("recall", { question: forgotten.slice(0, 16_000), story: story() }) : { facts: [], passages: [] };
-  const repeats = ({ content }) => tellingWords(forgotten).some((word) => content.toLowerCase().includes(word));
-  const items = [...facts.filter(repeats).map(recalledFactItem), ...passages.filter(repeats).map(passageItem)];
-  element("echoes").replaceChildren(...items);
-  element("repeated").hidden = !items.length;
-  return items.length;
+function showEchoes() {
+  element("echoes").replaceChildren(...echoes.values());
+  element("repeated").hidden = !echoes.size;
 }
 
-async function forget(what, text, warning) {
-  if (!confirm(warning)) return;
-  await memory("forget", what);
-  const isEcho = element("echoes").textContent.includes(text);
-  if (!isEcho) forgotten = what.fact || what.message ? text : "";
-  await refresh();
-  const hasEchoes = await showEchoes();
-  element("status").textContent = hasEchoes ? "Forgotten here, but other passages may repeat it." : "Forgotten.";
-  if (hasEchoes) element("repeated-title").focus();
+/** A reply often says again what the user has told the character. Such passages stay listed until they are forgotten too. */
+async function remove(what, replacement) {
+  const { repetitions } = await memory("forget", { ...what, replacement });
+  const wasEcho = echoes.delete(keyOf(what));
+  if (!repetitions) echoes.clear(); // a whole chat or story has gone
+  showEchoes();
+  const done = replacement ? "Corrected" : "Forgotten";
+  try {
+    if (repetitions && !wasEcho) for (const found of await allRepetitions(repetitions)) echoes.set(keyOf(found.what), found.row);
+    await refresh();
+  } catch (error) {
+    element("status").textContent = `${done} here, but other passages may repeat it, and could not be checked: ${error.message}`;
+    return;
+  } finally {
+    showEchoes();
+  }
+  element("status").textContent = echoes.size ? `${done} here, but other passages may repeat it.` : `${done}.`;
+  if (echoes.size) element("repeated-title").focus();
 }
 
-/** The new text is stored first, so that a failure loses nothing. */
-async function correct(fact) {
-  const content = prompt("Correct this fact", fact.content)?.trim();
-  if (!content || content === fact.content) return;
-  const { id } = await memory("pin", { content, story: fact.story });
-  if (id !== fact.id) await memory("forget", { fact: fact.id });
-  await refresh();
-  element("status").textContent = "Corrected.";
+async function forget(what, warning) {
+  if (confirm(warning)) await remove(what);
+}
+
+const TOO_LONG = `A fact can have up to ${FACT_LENGTH_MAX.toLocaleString()} characters. Please shorten it.`;
+const isTooLong = (text) => [...text].length > FACT_LENGTH_MAX;
+
+async function correct(what, text) {
+  let content = prompt(what.fact ? "Correct this fact" : "Write what is true. It is pinned as a fact, and this passage is forgotten.", text)?.trim();
+  while (content && content !== text && isTooLong(content)) content = prompt(TOO_LONG, content)?.trim();
+  if (content && content !== text) await remove(what, content);
 }
 
 function withButton(row, label, run) {
@@ -89,7 +105,7 @@ function withButton(row, label, run) {
 
 function item(text, note, what, warning = `Forget "${text.slice(0, 200)}"? This cannot be undone.`) {
   const button = h("button", { class: "danger" }, "Forget");
-  button.addEventListener("click", reporting(() => forget(what, text, warning)));
+  button.addEventListener("click", reporting(() => forget(what, warning)));
   return h("li", {}, h("div", {}, text, h("small", {}, note)), button);
 }
 
@@ -99,14 +115,17 @@ function fill(id, items, emptyText) {
 
 function passageItem({ conversation, id, author, author_name, content, time }) {
   const speaker = author_name || (author === overview.user ? "You" : author);
-  return item(content, `${speaker}, ${day(time)}`, { conversation, message: id });
+  const rowOf = author === overview.user ? correctableItem : item;
+  return rowOf(content, `${speaker}, ${day(time)}`, { conversation, message: id });
 }
 
-const recalledFactItem = ({ id, content }) => item(content, "Fact", { fact: id });
-
-function factItem(fact) {
-  return withButton(item(fact.content, fact.story ? "In this story" : "In every story", { fact: fact.id }), "Correct", () => correct(fact));
+function storedItem(conversation, message) {
+  return passageItem({ ...message, conversation, content: message.texts.join("\n\n") || "(An attachment or a tool call)" });
 }
+
+const correctableItem = (text, note, what) => withButton(item(text, note, what), "Correct", () => correct(what, text));
+const recalledFactItem = ({ id, content }) => correctableItem(content, "Fact", { fact: id });
+const factItem = ({ id, content, story: name }) => correctableItem(content, name ? `In the story ${name}` : "In every story", { fact: id });
 
 /** A chat without a title is listed under its name, which is generated unless its client chose one. */
 const titleOf = ({ conversation, title }) => (conversation.endsWith(`/${title}`) && /[0-9a-f]{8}/.test(title) ? "Untitled chat" : title);
@@ -129,8 +148,7 @@ async function showChat(chat) {
   if (!openChat) return;
   const { conversation, before } = openChat;
   const { messages, earlier } = await memory("messages", { conversation, before });
-  const contentOf = ({ texts }) => texts.join("\n\n") || "(An attachment or a tool call)";
-  fill("messages", messages.map((one) => passageItem({ ...one, conversation, content: contentOf(one) })), "Nothing is stored here.");
+  fill("messages", messages.map((one) => storedItem(conversation, one)), "Nothing is stored here.");
   element("chat-title").textContent = titleOf(listed);
   element("chat-size").textContent = `${messages.length} ${messages.length === 1 ? "message" : "messages"}${earlier || before ? " on this page" : ""}.`;
   element("earlier").hidden = !earlier;
@@ -168,8 +186,8 @@ async function refresh() {
 async function choosePersona() {
   const select = element("persona");
   for (const id of ["recalled", "facts", "chats"]) element(id).replaceChildren();
-  forgotten = "";
-  await showEchoes();
+  echoes.clear();
+  showEchoes();
   await showChat(null);
   if (!select.value) {
     const name = prompt("The character's name, as in your chat client");
@@ -191,12 +209,15 @@ async function signIn() {
 }
 
 async function pin() {
-  await memory("pin", { content: element("fact").value, story: story() });
+  const content = element("fact").value.trim();
+  if (!content) return;
+  if (isTooLong(content)) return void (element("status").textContent = TOO_LONG);
+  await memory("pin", { content, story: story() });
   element("fact").value = "";
   await refresh();
 }
 
-const forgetStory = () => forget({ story: story() }, story(), `Delete all chats and facts of the story "${story()}"?`);
+const forgetStory = () => forget({ story: story() }, `Delete all chats and facts of the story "${story()}"?`);
 element("sign-in").addEventListener("submit", reporting(signIn));
 element("persona").addEventListener("change", reporting(choosePersona));
 element("story").addEventListener("change", reporting(showStory));
