@@ -3,6 +3,8 @@
 import argparse
 import json
 import subprocess
+from collections.abc import Collection
+from functools import cached_property
 from typing import Any, Final
 
 TIMEOUT_S: Final = 180
@@ -46,6 +48,17 @@ class Kubectl:
     def items(self, kinds: str, *options: str) -> list[dict[str, Any]]:
         """The objects of the comma-separated kinds."""
         return list(json.loads(self.run("get", kinds, "--output=json", *options))["items"])
+
+    def custom_items(self, group: str, plurals: Collection[str], *options: str) -> list[dict[str, Any]]:
+        """The objects of those kinds of an API group that are installed."""
+        versions = [version for version in self._api_versions if version.startswith(f"{group}/")]
+        installed = {one["name"] for version in versions for one in json.loads(self.run("get", f"--raw=/apis/{version}"))["resources"]}
+        kinds = [f"{plural}.{group}" for plural in plurals if plural in installed]
+        return self.items(",".join(kinds), *options) if kinds else []
+
+    @cached_property
+    def _api_versions(self) -> list[str]:
+        return self.run("api-versions").split()
 
     def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
         text = self.run("get", kind, f"--namespace={namespace}", "--output=json", "--ignore-not-found", "--", name)

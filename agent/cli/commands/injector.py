@@ -131,6 +131,7 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
     from agent.fleet.injector.discovery.server import DiscoveryServer, streams_within
     from agent.fleet.injector.issuer import Issuer
     from agent.fleet.injector.pod_watch import PodWatch
+    from agent.fleet.injector.records import Records
     from agent.fleet.injector.secret_copies import SecretCopies
     from agent.fleet.injector.server import Webhook
     from agent.fleet.kubernetes.client import Kubernetes, own_cluster
@@ -156,7 +157,8 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                     listeners.append(lambda latest: copies.set_namespaces(latest.secret_namespaces))
                     cleanup.callback(tasks.create_task(copies.run()).cancel)
                 if config.discovery is not None:
-                    discovery = webhook.stats.discovery = DiscoveryServer(api, log, streams_within(process_limit(os.environ)))
+                    records = Records(api, config.api.config_map, log) if config.api.config_map else None
+                    discovery = webhook.stats.discovery = DiscoveryServer(api, log, streams_within(process_limit(os.environ)), records)
                     cleanup.push_async_callback(discovery.stop)
                     cleanup.callback(tasks.create_task(discovery.run()).cancel)
                     pods = PodWatch(api, state, webhook.latest, log)  # only discovery may read pods

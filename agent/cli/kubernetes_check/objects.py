@@ -32,6 +32,13 @@ def annotations_of(item: Object) -> dict[str, str]:
     return item["metadata"].get("annotations") or {}
 
 
+def template_of(item: Object) -> Object:
+    """A workload's pod template. It is empty for other kinds."""
+    spec = item.get("spec") or {}
+    job_spec = (spec.get("jobTemplate") or {}).get("spec")
+    return {"metadata": {}, **((job_spec or spec).get("template") or {})}
+
+
 def selects(selector: Object | None, labels: Mapping[str, str]) -> bool:
     """Evaluate a LabelSelector. An empty one selects everything."""
     selector = selector or {}

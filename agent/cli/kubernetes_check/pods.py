@@ -35,9 +35,9 @@ _AGENT_PORTS: Final = OWN_PORTS | set(SIDECAR_PORTS)
 
 def check_namespaces(release: Release, namespaces: Mapping[str, Namespace]) -> Iterator[ClusterFinding]:
     for name, namespace in namespaces.items():
-        for reason, message in namespace_findings(namespace, release.config):
+        for found in namespace_findings(namespace, release.config):
             do = f"Correct it with `kubectl edit namespace {name}`."
-            yield finding("annotation", f"namespace/{name}", message, do, grave=reason == "InvalidAnnotation")
+            yield finding("annotation", f"namespace/{name}", found.message, do, grave=not found.may_be_intended)
 
 
 def namespaces_with_mtls(release: Release, namespaces: Mapping[str, Namespace]) -> Iterator[str]:
@@ -88,8 +88,8 @@ def _with_remedy(found: Finding, pod: Pod, namespace: Namespace, config: Injecto
         settings = effective_settings(pod.running.annotations, namespace, config)
         is_protected = (pod.mtls, pod.callers) == (settings.mtls, settings.allow_callers)
         return finding("outdated", pod.workload, f"runs with outdated settings: {message}", pod.restart, grave=not is_protected)
-    report = error if found.reason == "InvalidAnnotation" else warning
-    return report("annotation", pod.workload, message, "Correct or remove the annotation in the pod template.")
+    do = "Correct or remove the annotation in the pod template."
+    return finding("annotation", pod.workload, message, do, grave=not found.may_be_intended)
 
 
 def _check_readiness(pod: Pod, now: float) -> Iterator[ClusterFinding]:

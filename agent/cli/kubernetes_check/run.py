@@ -5,6 +5,7 @@ from time import time
 
 from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check.control_plane import check_authority, check_injection, check_serving_certificates, check_workloads
+from agent.cli.kubernetes_check.discovery import build_catalog, check_routes, check_service_annotations
 from agent.cli.kubernetes_check.objects import ClusterFinding, Pods, annotations_of, error, labels_of, not_checked
 from agent.cli.kubernetes_check.pods import (
     check_namespaces,
@@ -16,6 +17,7 @@ from agent.cli.kubernetes_check.pods import (
 )
 from agent.cli.kubernetes_check.release import Release, find_webhooks, load_release
 from agent.cli.kubernetes_check.scrapes import check_scrapes, find_monitors, find_scrapers
+from agent.cli.kubernetes_check.workloads import check_misplaced, check_templates
 from agent.fleet.injector.policy import Namespace
 
 
@@ -36,6 +38,7 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
     namespaces = _namespaces(kubectl, only)
     scope = "--all-namespaces" if only is None else f"--namespace={only}"
     pods, services = Pods(kubectl.items("pods", scope)), kubectl.items("services", scope)
+    workloads = kubectl.items("deployments,statefulsets,daemonsets,cronjobs", scope)
     with_mtls: set[str] = set()
     reported: set[str] = set()
     for webhook in webhooks:
@@ -50,8 +53,21 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
         found = list(_check_release(kubectl, release, namespaces, pods))
         reported.update(one.object for one in found if one.grave and one.check in ("no-agent", "outdated"))
         yield from found
+        yield from check_templates(release, namespaces, workloads)
     yield from check_opt_outs(pods, with_mtls, reported)
     yield from check_services(services, pods, with_mtls, reported)
+    try:
+        routes = kubectl.custom_items("gateway.networking.k8s.io", ("httproutes", "grpcroutes"), scope)
+        others = kubectl.items("jobs,serviceaccounts,ingresses", scope)
+        # A route's parent and backends may be in other namespaces.
+        catalog = build_catalog(kubectl.items("services", "--all-namespaces") if routes and only else services, routes)
+    except KubectlError as failure:
+        yield not_checked("routes and other annotated objects", failure)
+        routes, others, catalog = [], [], build_catalog(services, [])
+    labelled = {name for name, namespace in namespaces.items() if namespace.is_labelled}
+    yield from check_service_annotations(catalog, services, pods, workloads)
+    yield from check_routes(catalog, routes, pods, labelled)
+    yield from check_misplaced([*workloads, *routes, *others])
     if any(pod.mtls != "disabled" for pod in pods.all):
         try:
             yield from check_scrapes(find_monitors(kubectl), find_scrapers(kubectl), services, pods)

@@ -1,6 +1,5 @@
 """Finds the Prometheus scrapes that strict mTLS refuses, or will refuse."""
 
-import json
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -38,11 +37,7 @@ class Scrape(NamedTuple):
 
 def find_monitors(kubectl: Kubectl) -> list[Object]:
     """Empty if the Prometheus Operator is not installed."""
-    if f"{_GROUP}/v1" not in kubectl.run("api-versions").split():
-        return []
-    resources = json.loads(kubectl.run("get", f"--raw=/apis/{_GROUP}/v1"))["resources"]
-    kinds = [f"{one['name']}.{_GROUP}" for one in resources if one["name"] in ("servicemonitors", "podmonitors")]
-    return kubectl.items(",".join(kinds), "--all-namespaces") if kinds else []
+    return kubectl.custom_items(_GROUP, ("servicemonitors", "podmonitors"), "--all-namespaces")
 
 
 def find_scrapers(kubectl: Kubectl) -> list[Pod]:

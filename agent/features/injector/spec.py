@@ -25,12 +25,14 @@ SPEC = FeatureSpec(
 
 def validate(settings: Settings) -> list[tuple[str, str]]:
     from agent.fleet.injector.annotations import contradictions as injector_problems
+    from agent.fleet.injector.annotations import unmatchable_callers
     from agent.fleet.injector.policy import enforce_problem
     from agent.proxy.addresses import parse_address
 
     config = settings.injector
     assert config is not None
-    found = [(f"injector.defaults.{field}", message) for field, message in injector_problems(config.defaults)]
+    problems = injector_problems(config.defaults) + unmatchable_callers(config.defaults, config)
+    found = [(f"injector.defaults.{field}", message) for field, message in problems]
     if problem := enforce_problem(config.enforce, config.defaults):
         found.append(("injector.enforce", problem))
     if parse_address(config.listen, 0) is None or config.listen.startswith("unix:"):

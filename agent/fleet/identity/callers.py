@@ -1,12 +1,28 @@
 """Combines the caller lists of a pod, its Namespace and the chart with the rules in an agent's file."""
 
+import re
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from agent.core.identity.config import Authorization, AuthorizationRule, PodCallers
 from agent.core.pod_environment import CALLERS_VARIABLE
+
+_ACCOUNTS: Final = re.compile(r"/\*|/ns/(\*|[a-z0-9-]+/(\*|sa/(\*|[a-z0-9.-]+)))")
+"""The patterns that some identity of the form ``/ns/NAMESPACE/sa/ACCOUNT`` matches."""
+
+
+def why_unmatchable(pattern: str, trust_domain: str, *, has_own_ca: bool) -> str:
+    """Why no caller can match a well-formed pattern, or an empty string. Only the operator's own CA can sign other kinds of identity."""
+    prefix = f"spiffe://{trust_domain}"
+    path = _qualified(pattern, trust_domain).removeprefix(prefix)
+    if not path.startswith("/"):
+        return f"found {pattern[:80]!r}, expected an identity in the trust domain {trust_domain}"
+    if _ACCOUNTS.fullmatch(path) or (has_own_ca and not path.startswith("/ns/")):
+        return ""
+    return f"found {pattern[:80]!r}, which no identity matches; expected /ns/NAMESPACE/sa/ACCOUNT or /ns/NAMESPACE/*"
 
 
 def injected_callers(environ: Mapping[str, str]) -> PodCallers | None:

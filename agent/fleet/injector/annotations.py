@@ -11,8 +11,9 @@ import msgspec
 
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
 from agent.core.units import with_numbers
+from agent.fleet.identity.callers import why_unmatchable
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
-from agent.fleet.injector.constants import AGENT_CONFIG, ENFORCE, INJECT, INJECTED, OWN_PORTS, PREFIX, REDIRECT_RULES
+from agent.fleet.injector.constants import AGENT_CONFIG, ENFORCE, INJECT, INJECTED, OWN_PORTS, PREFIX, REDIRECT_RULES, SERVICE_ANNOTATIONS
 from agent.fleet.ports import port_range
 from agent.proxy.routing.overrides import parse_overrides
 
@@ -60,6 +61,8 @@ def parse_values(annotations: Mapping[str, str], defaults: SidecarConfig) -> Sid
             continue
         if name == ENFORCE:
             raise BadPod(f"annotation {name} belongs on the Namespace")
+        if name in SERVICE_ANNOTATIONS:
+            raise BadPod(f"annotation {name} belongs on a Service")
         field = FIELDS.get(name)
         if field is None:
             near = difflib.get_close_matches(name, (INJECT, ENFORCE, *FIELDS), 1, 0.6)
@@ -92,6 +95,19 @@ def check_image(sidecar: SidecarConfig, config: InjectorConfig) -> None:
     if not any(fnmatchcase(sidecar.image, pattern) for pattern in config.allowed_images):
         allowed = ", ".join(config.allowed_images) or "it is empty"
         raise BadPod(f"annotation {PREFIX}image: found {sidecar.image!r}, expected one of the chart's injector.allowedImages ({allowed})")
+
+
+def check_callers(sidecar: SidecarConfig, config: InjectorConfig) -> None:
+    """Raises BadPod if an entry of the caller list can admit nobody."""
+    _raise_first(unmatchable_callers(sidecar, config))
+
+
+def unmatchable_callers(sidecar: SidecarConfig, config: InjectorConfig) -> list[tuple[str, str]]:
+    if config.issuer is None:
+        return []
+    domain, has_own_ca = config.issuer.trust_domain, bool(config.issuer.ca_secret)
+    patterns = (one for one in sidecar.allow_callers if one != ANONYMOUS and not pattern_problem(one))
+    return [("allow_callers", problem) for one in patterns if (problem := why_unmatchable(one, domain, has_own_ca=has_own_ca))]
 
 
 def contradictions(sidecar: SidecarConfig) -> list[tuple[str, str]]:

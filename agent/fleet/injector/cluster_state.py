@@ -5,10 +5,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from agent.fleet.injector.config import InjectorApi
 from agent.fleet.injector.policy import Namespace
+from agent.fleet.injector.records import ConfigMap
 from agent.fleet.injector.renewal import WEBHOOKS, publish_ca
 from agent.fleet.injector.resources import Limit
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
@@ -26,10 +27,6 @@ class _Limits(Struct):
 
 class _LimitRange(Resource):
     spec: _Limits
-
-
-class _ConfigMap(Resource):
-    data: dict[str, str] = field(default_factory=dict)
 
 
 class ClusterState:
@@ -71,7 +68,7 @@ class ClusterState:
     async def run(self, ca_file: Path, on_config: Callable[[dict[str, str]], None]) -> None:
         """Run until cancelled. `on_config` receives the ConfigMap's files, well before the kubelet would update a volume."""
 
-        def config_changed(old: _ConfigMap | None, new: _ConfigMap | None) -> None:
+        def config_changed(old: ConfigMap | None, new: ConfigMap | None) -> None:
             if new is not None:
                 on_config(new.data)
 
@@ -81,7 +78,7 @@ class ClusterState:
             if self._config.config_map:
                 namespace, _, name = self._config.config_map.partition("/")
                 path = f"/api/v1/namespaces/{namespace}/configmaps"
-                tasks.create_task(Reflector(self._api, path, _ConfigMap, self._log, config_changed, _named(name)).run())
+                tasks.create_task(Reflector(self._api, path, ConfigMap, self._log, config_changed, _named(name)).run())
             if self._config.webhook:
                 changed = asyncio.Event()
                 webhooks = Reflector(self._api, WEBHOOKS, Resource, self._log, lambda old, new: changed.set(), _named(self._config.webhook))

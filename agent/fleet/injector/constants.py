@@ -25,6 +25,22 @@ SAVED_ANNOTATIONS: Final = "POD_PILOTFISH_ANNOTATIONS"
 RECORD: Final = "POD_PILOTFISH_RECORD"
 """A variable of the agent's container: the settings with which the pod was injected."""
 
+DISCOVERY: Final = PREFIX + "discovery"
+POLICY: Final = PREFIX + "policy"
+MODEL_API: Final = PREFIX + "model-api"
+CACHE: Final = PREFIX + "cache"
+TIMEOUT: Final = PREFIX + "timeout"
+RETRIES: Final = PREFIX + "retries"
+SHARD_KEY: Final = PREFIX + "shard-key"
+SHARD_MODE: Final = PREFIX + "shard-mode"
+SHARD_SET: Final = PREFIX + "shard-set"
+SCALING: Final = PREFIX + "scaling"
+CANARY: Final = PREFIX + "canary"
+CANARY_POLICY: Final = PREFIX + "canary-policy"
+TRAFFIC_ANNOTATIONS: Final = (CACHE, TIMEOUT, RETRIES, POLICY, MODEL_API)
+SHARD_ANNOTATIONS: Final = (SHARD_KEY, SHARD_MODE, SHARD_SET)
+SERVICE_ANNOTATIONS: Final = (*TRAFFIC_ANNOTATIONS, DISCOVERY, *SHARD_ANNOTATIONS, SCALING, CANARY, CANARY_POLICY)
+
 MIRROR: Final = "kubernetes.io/config.mirror"
 EXPENDABLE: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
 """Lists volumes that do not stop the cluster autoscaler from draining a node. Any other `emptyDir` does."""

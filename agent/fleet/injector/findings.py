@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct, field
 
 from agent.fleet.injector import constants
-from agent.fleet.injector.annotations import OTHERS, BadPod, is_wanted
+from agent.fleet.injector.annotations import FIELDS, OTHERS, BadPod, is_wanted
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.pod import unsupported_reason
 from agent.fleet.injector.pod_warnings import unused_annotations
@@ -25,6 +25,7 @@ class Finding(NamedTuple):
     reason: str
     message: str
     """Includes the remedy."""
+    may_be_intended: bool = False
 
 
 class _Variable(Struct):
@@ -144,7 +145,9 @@ def _without_agent(pod: RunningPod, namespace: Namespace, config: InjectorConfig
         yield Finding("SidecarMissing", "This pod asks for a Pilotfish agent, but was created without one. Recreate the pod.")
     elif ignored := sorted(name for name in annotations if name.startswith(constants.PREFIX) and name not in OTHERS):
         cause = obstacle or f"label the namespace {constants.INJECT}=enabled, and recreate the pod"
-        yield Finding("AnnotationIgnored", f"{', '.join(ignored)} has no effect, because the pod has no Pilotfish agent: {cause}.")
+        yield Finding(
+            "AnnotationIgnored", f"{', '.join(ignored)} has no effect, because the pod has no Pilotfish agent: {cause}.", bool(obstacle)
+        )
 
 
 def _changes(pod: RunningPod, settings: SidecarConfig, config: InjectorConfig, agent_config: str) -> list[str]:
@@ -177,12 +180,19 @@ def namespace_findings(namespace: Namespace, config: InjectorConfig) -> list[Fin
         check_namespace(namespace, config)
     except BadPod as error:
         return [Finding("InvalidAnnotation", f"{error}.")]
-    has_annotations = any(name.startswith(constants.PREFIX) for name in namespace.annotations)
     remedy = f"Label it {constants.INJECT}=enabled."
-    if has_annotations and not namespace.is_labelled:
+    found = []
+    if (label := namespace.labels.get(constants.INJECT)) not in (None, "enabled", "true", "disabled", "false"):
+        found.append(Finding("AnnotationIgnored", f"The label {constants.INJECT} is {label!r}, expected enabled or disabled."))
+    for name in sorted(namespace.labels.keys() & {*FIELDS, constants.ENFORCE}):
+        found.append(Finding("AnnotationIgnored", f"{name} has no effect as a label. Make it an annotation."))
+    for name in sorted(OTHERS & namespace.annotations.keys()):
+        if namespace.annotations[name] != namespace.labels.get(name):
+            advice = f" {remedy}" if name == constants.INJECT else ""
+            found.append(Finding("AnnotationIgnored", f"{name} has no effect as an annotation of a Namespace.{advice}"))
+    if (namespace.pod_defaults or constants.ENFORCE in namespace.annotations) and not namespace.is_labelled:
         is_protected = has_floor(namespace, config) or asks_for_protection(namespace.annotations, SidecarConfig())
         others = "are refused" if is_protected else "get no agent"
         message = f"The annotations of namespace {namespace.name} reach only pods that opt in, and other new pods {others}. {remedy}"
-        return [Finding("AnnotationIgnored", message)]
-    ignored = sorted(name for name in OTHERS & namespace.annotations.keys() if namespace.annotations[name] != namespace.labels.get(name))
-    return [Finding("AnnotationIgnored", f"{name} has no effect as an annotation of a Namespace.") for name in ignored]
+        found.append(Finding("AnnotationIgnored", message, may_be_intended=True))
+    return found

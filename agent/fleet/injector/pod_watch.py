@@ -11,7 +11,7 @@ from agent.fleet.discovery.messages import CallersUpdate
 from agent.fleet.injector.annotations import BadPod
 from agent.fleet.injector.cluster_state import ClusterState
 from agent.fleet.injector.config import InjectorConfig
-from agent.fleet.injector.events import warning_event
+from agent.fleet.injector.events import RENEW_S, record_warning
 from agent.fleet.injector.findings import Finding, RunningPod, namespace_findings, pod_findings
 from agent.fleet.injector.policy import pod_callers
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
@@ -23,11 +23,8 @@ FIRST_REPORT_S: Final = 20.0
 REPORT_S: Final = 1.0
 """Changes within this time are reported together."""
 RETRY_S: Final = 10.0
-REFRESH_S: Final = 600.0
-"""The API server deletes Events after an hour, so they are created again."""
 STALE_S: Final = 10.0
 """After losing a watch for this long, the replica sends nothing: an agent may have newer lists from another."""
-MESSAGE_LENGTH_MAX: Final = 1024
 
 Send = Callable[[bytes], None]
 
@@ -157,7 +154,7 @@ class PodWatch:
 
     async def _refresh_events(self) -> None:
         while True:
-            await asyncio.sleep(REFRESH_S)
+            await asyncio.sleep(RENEW_S)
             reported, self._reported = self._reported, {}
             for key in reported:
                 self._to_report.add(key)
@@ -184,12 +181,6 @@ class PodWatch:
             self._reported.pop(key, None)
 
     async def _create_event(self, kind: str, metadata: Metadata, finding: Finding) -> None:
-        event = warning_event(kind, metadata, finding.reason, finding.message[:MESSAGE_LENGTH_MAX])
-        try:
-            await self._api.ask("POST", f"/api/v1/namespaces/{metadata.namespace or 'default'}/events", event)
-        except KubernetesError as error:
-            if error.status != 409 and "being terminated" not in str(error):  # it exists, or its namespace accepts no more
-                raise
-        else:
+        if await record_warning(self._api, kind, metadata, finding.reason, finding.message):
             title = "pod has no agent" if finding.reason == "SidecarMissing" else "settings not applied"
             self._log.warning(title, namespace=metadata.namespace, name=metadata.name, text=finding.message)

@@ -10,7 +10,7 @@ from msgspec import Struct, structs
 
 from agent.core.identity.config import PodCallers
 from agent.fleet.identity.callers import covers, intersection
-from agent.fleet.injector.annotations import OTHERS, BadPod, check_image, parse_annotations, parse_values
+from agent.fleet.injector.annotations import OTHERS, BadPod, check_callers, check_image, parse_annotations, parse_values
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.constants import ALLOW_CALLERS, ENFORCE, INJECT, PREFIX
 from agent.fleet.ports import in_ranges, port_range
@@ -62,6 +62,7 @@ def effective_settings(annotations: Mapping[str, str], namespace: Namespace, con
     """The settings of a pod with these annotations. Raises BadPod if a layer is invalid, or the result is below a floor."""
     settings = parse_annotations(annotations, namespace_settings(namespace, config))
     check_image(settings, config)
+    check_callers(settings, config)
     _check_floors(settings, floors(namespace, config), config)
     return settings
 
@@ -69,9 +70,11 @@ def effective_settings(annotations: Mapping[str, str], namespace: Namespace, con
 def namespace_settings(namespace: Namespace, config: InjectorConfig) -> SidecarConfig:
     """The defaults of a namespace's pods, which may complete them. Raises BadPod."""
     try:
-        return parse_values(namespace.pod_defaults, config.defaults)
+        settings = parse_values(namespace.pod_defaults, config.defaults)
+        check_callers(settings, config)
     except BadPod as error:
         raise BadPod(f"namespace {namespace.name}: {error}") from None
+    return settings
 
 
 def check_namespace(namespace: Namespace, config: InjectorConfig) -> None:
@@ -131,6 +134,7 @@ def _shortfalls(settings: SidecarConfig, floor: Floor, domain: str) -> Iterator[
 def pod_callers(annotations: Mapping[str, str], namespace: Namespace, config: InjectorConfig) -> PodCallers:
     """The caller lists for a pod's agent. A running pod may be below a newer floor, which `limit` then applies. Raises BadPod."""
     settings = parse_values(annotations, namespace_settings(namespace, config))
+    check_callers(settings, config)
     limit: tuple[str, ...] | None = None
     for floor in floors(namespace, config):
         if "allow-callers" in floor.enforced:

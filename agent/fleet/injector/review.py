@@ -10,7 +10,9 @@ import msgspec
 from agent.fleet.injector.annotations import BadPod, Unprotected
 from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.constants import PREFIX
-from agent.fleet.injector.findings import namespace_findings
+from agent.fleet.injector.discovery.declared import declared_by
+from agent.fleet.injector.discovery.objects import Service
+from agent.fleet.injector.findings import Finding, namespace_findings
 from agent.fleet.injector.pod import Injected
 from agent.fleet.injector.policy import Namespace
 
@@ -73,18 +75,36 @@ def answer_namespace(review: Any, config: InjectorConfig) -> dict[str, Any]:
         new, old = (msgspec.convert((request.get(key) or {}).get("metadata", {}), Namespace) for key in ("object", "oldObject"))
     except AttributeError, msgspec.ValidationError:
         raise BadReview("found no Namespace in the request") from None
+    return _verdict(request, namespace_findings(new, config), has_changed=_ours(new.annotations) != _ours(old.annotations))
+
+
+def answer_service(review: Any) -> dict[str, Any]:
+    """Refuse a change of a Service's annotations that has a mistake. Raises BadReview."""
+    request = _request(review)
+    try:
+        new = msgspec.convert(request.get("object"), Service)
+        old = msgspec.convert(request.get("oldObject"), Service | None)
+    except msgspec.ValidationError:
+        raise BadReview("found no Service in the request") from None
+    new.metadata.namespace = str(request.get("namespace") or "")
+    new.metadata.name = new.metadata.name or "generated"
+    findings = [Finding("InvalidAnnotation", problem) for problem in declared_by(new, {}).problems]
+    return _verdict(request, findings, has_changed=old is None or _ours(new.metadata.annotations) != _ours(old.metadata.annotations))
+
+
+def _verdict(request: dict[str, Any], findings: list[Finding], *, has_changed: bool) -> dict[str, Any]:
+    """An older mistake only gives a warning, so that it blocks no other edit and no controller."""
     response: dict[str, Any] = {"uid": request["uid"], "allowed": True}
-    for finding in namespace_findings(new, config):
-        message = f"pilotfish: {finding.message}"
-        if finding.reason == "InvalidAnnotation" and _ours(new) != _ours(old):
-            _handle_bad_pod(response, message, refuses=True)
-        else:
-            response.setdefault("warnings", []).append(message[:WARNING_LENGTH_MAX])
+    mistakes = [finding for finding in findings if finding.reason == "InvalidAnnotation" and has_changed]
+    if mistakes:
+        _handle_bad_pod(response, f"pilotfish: {'; '.join(finding.message for finding in mistakes)}", refuses=True)
+    if warnings := [f"pilotfish: {finding.message}"[:WARNING_LENGTH_MAX] for finding in findings if finding not in mistakes]:
+        response["warnings"] = warnings
     return {"apiVersion": API_VERSION, "kind": "AdmissionReview", "response": response}
 
 
-def _ours(namespace: Namespace) -> dict[str, str]:
-    return {name: text for name, text in namespace.annotations.items() if name.startswith(PREFIX)}
+def _ours(annotations: dict[str, str]) -> dict[str, str]:
+    return {name: text for name, text in annotations.items() if name.startswith(PREFIX)}
 
 
 def _request(review: Any) -> dict[str, Any]:

@@ -4,6 +4,7 @@ import asyncio
 import re
 import ssl
 from collections.abc import Callable, Sequence
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -19,7 +20,7 @@ from agent.fleet.injector.inherited_proxy import keep_inherited_proxy
 from agent.fleet.injector.issuer import Issuer
 from agent.fleet.injector.pod import Injected, inject
 from agent.fleet.injector.policy import Namespace, for_namespace, has_fleet_keys
-from agent.fleet.injector.review import BadReview, answer, answer_namespace
+from agent.fleet.injector.review import BadReview, answer, answer_namespace, answer_service
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
 from agent.runtime.bodies import read_json
 from agent.runtime.log import Logger
@@ -60,6 +61,13 @@ def _namespace(review: Any) -> str:
     return namespace if re.fullmatch("[a-z0-9-]+", namespace) else ""
 
 
+async def _validate(decide: Callable[[Any], dict[str, Any]], request: web.Request) -> web.Response:
+    try:
+        return web.json_response(decide(await read_json(request)))
+    except (BadReview, ValueError) as error:
+        return web.json_response({"error": str(error)[:500]}, status=400)
+
+
 class WebhookStats:
     """The state that the injector's metrics report."""
 
@@ -89,7 +97,7 @@ class Certificate(ReloadingFiles):
 
 
 class Webhook:
-    """Serves admission reviews of pods at ``/inject``, and of Namespaces at ``/namespace``.
+    """Serves admission reviews of pods at ``/inject``, of Namespaces at ``/namespace``, and of Services at ``/service``.
 
     `agent_configs` holds the configurations for agents with and without the default Secret. `render` returns the metrics text and its
     content type.
@@ -138,7 +146,8 @@ class Webhook:
         certificate = self.stats.certificate = Certificate(self._config.certificate, self._config.key)
         app = web.Application(client_max_size=REVIEW_BYTES_MAX)
         app.router.add_post("/inject", self._inject)
-        app.router.add_post("/namespace", self._validate_namespace)
+        app.router.add_post("/namespace", partial(_validate, lambda review: answer_namespace(review, self._latest)))
+        app.router.add_post("/service", partial(_validate, answer_service))
         app.router.add_get("/healthz", self._healthz)
         app.router.add_get("/readyz", self._readyz)
         app.router.add_get("/metrics", self._metrics)
@@ -192,12 +201,6 @@ class Webhook:
             return found
         warning = f"pilotfish: the agent will not join the fleet: namespace {namespace.name[:63]} does not have its keys (fleet.namespaces)"
         return structs.replace(found, warnings=(*found.warnings, warning))
-
-    async def _validate_namespace(self, request: web.Request) -> web.Response:
-        try:
-            return web.json_response(answer_namespace(await read_json(request), self._latest))
-        except (BadReview, ValueError) as error:
-            return web.json_response({"error": str(error)[:500]}, status=400)
 
     async def _healthz(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "ok"})

@@ -13,6 +13,7 @@ from agent.runtime.tls.cert_reload import ClientFiles
 
 ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 """The directory with the pod's token and the API server's CA certificate."""
+MERGE_PATCH: Final = "application/merge-patch+json"
 
 
 class KubernetesError(Exception):

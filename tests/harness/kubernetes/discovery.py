@@ -49,7 +49,7 @@ class Cluster(WatchApi):
     def service(self, name, pods="", annotations=None, **spec):
         for one in pods:
             self.endpoint(name, one)
-        metadata = {"annotations": {f"pilotfish.io/{key}": value for key, value in (annotations or {}).items()}}
+        metadata = {"uid": name, "annotations": {f"pilotfish.io/{key}": value for key, value in (annotations or {}).items()}}
         self.put("services", name, metadata, spec={"clusterIPs": ["127.0.0.1"], "ports": [{"name": "http", "port": self.port}], **spec})
 
     def endpoint(self, service, pod, zone="", **conditions):

@@ -9,6 +9,11 @@ from aiohttp import web
 from tests.harness.state.sidecar import LoopThread
 
 
+def _is_selected(item, request):
+    """Supports only a field selector for one name."""
+    return request.query.get("fieldSelector") in (None, f"metadata.name={item['metadata']['name']}")
+
+
 class WatchApi(LoopThread):
     """A context manager. Collections are named by the last segment of their path."""
 
@@ -35,8 +40,10 @@ class WatchApi(LoopThread):
 
     def add_routes(self, router):
         router.add_get("/api/v1/namespaces/{name}", self._get_namespace)
+        router.add_get("/api/v1/namespaces/{namespace}/{kind:configmaps}/{name}", self._get_one)
         router.add_get("/{prefix:.*}/{kind}", self._get)
-        router.add_post("/api/v1/namespaces/{namespace}/events", self._create_event)
+        router.add_post("/api/v1/namespaces/{namespace}/{kind:events|configmaps}", self._create)
+        router.add_patch("/api/v1/namespaces/{namespace}/{kind:events|configmaps}/{name}", self._merge)
         router.add_patch("/{prefix:.*}/namespaces/{namespace}/{kind}/{name}/status", self._patch_status)
 
     async def _start(self):
@@ -93,7 +100,7 @@ class WatchApi(LoopThread):
         start, version = map(int, request.query.get("continue", f"0/{len(self._history)}").split("/"))
         items, end = list(self.objects[kind].values()), start + int(request.query["limit"])
         metadata = {"resourceVersion": str(version), "continue": f"{end}/{version}" if end < len(items) else ""}
-        return web.json_response({"metadata": metadata, "items": items[start:end]})
+        return web.json_response({"metadata": metadata, "items": [one for one in items[start:end] if _is_selected(one, request)]})
 
     async def _get_namespace(self, request):
         found = self.objects["namespaces"].get(("", request.match_info["name"]))
@@ -110,7 +117,7 @@ class WatchApi(LoopThread):
         try:
             await response.prepare(request)
             while entry := await queue.get():
-                if entry[0] == kind:
+                if entry[0] == kind and (entry[1]["type"] in ("BOOKMARK", "ERROR") or _is_selected(entry[1]["object"], request)):
                     await response.write(json.dumps(entry[1]).encode() + b"\n")
         except ConnectionError:
             pass
@@ -118,9 +125,30 @@ class WatchApi(LoopThread):
             self._watches.discard(queue)
         return response
 
-    async def _create_event(self, request):
-        self._record("events", "ADDED", await request.json())
+    def _addressed(self, request):
+        path = request.match_info
+        return self.objects[path["kind"]].get((path["namespace"], path["name"]))
+
+    async def _get_one(self, request):
+        found = self._addressed(request)
+        return web.json_response(found or {}, status=200 if found else 404)
+
+    async def _create(self, request):
+        item, path = await request.json(), request.match_info
+        item["metadata"]["namespace"] = path["namespace"]
+        if (path["namespace"], item["metadata"]["name"]) in self.objects[path["kind"]]:
+            return web.json_response({"message": "already exists"}, status=409)
+        self._record(path["kind"], "ADDED", item)
         return web.json_response({}, status=201)
+
+    async def _merge(self, request):
+        patch, item = await request.json(), self._addressed(request)
+        if item is None:
+            return web.json_response({}, status=404)
+        if patch.pop("metadata", item["metadata"])["resourceVersion"] != item["metadata"]["resourceVersion"]:
+            return web.json_response({"message": "the object has been modified"}, status=409)
+        self._record(request.match_info["kind"], "MODIFIED", {**item, **patch, "data": {**item.get("data", {}), **patch.get("data", {})}})
+        return web.json_response({})
 
     async def _patch_status(self, request):
         patch, path = await request.json(), request.match_info

@@ -1,4 +1,4 @@
-"""Turns the annotations of a Service into traffic policy."""
+"""Turns the annotations of a Service into traffic policy. Each function raises ValueError with the annotation's name."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -7,22 +7,18 @@ import msgspec
 
 from agent.cache.http.config import CachePolicy
 from agent.core.units import BOOLEANS
-from agent.fleet.injector.constants import PREFIX
+from agent.fleet.injector.constants import CACHE, MODEL_API, POLICY, RETRIES, TIMEOUT, TRAFFIC_ANNOTATIONS
 from agent.proxy.routing.config import Balance, Hedge, Outlier, Service, TrafficPolicy
 from agent.proxy.routing.overrides import parse_overrides
 from agent.proxy.routing.table import conflicts
 
-DISCOVERY: Final = PREFIX + "discovery"
-POLICY: Final = PREFIX + "policy"
-MODEL_API: Final = PREFIX + "model-api"
-SHORTHANDS: Final = {PREFIX + "cache": "cache.enabled", PREFIX + "timeout": "timeouts.request", PREFIX + "retries": "retries.attempts"}
-SHARD_KEY: Final = PREFIX + "shard-key"
-SHARD_MODE: Final = PREFIX + "shard-mode"
-SHARD_SET: Final = PREFIX + "shard-set"
-SCALING: Final = PREFIX + "scaling"
-CANARY: Final = PREFIX + "canary"
-CANARY_POLICY: Final = PREFIX + "canary-policy"
-KNOWN: Final = (*SHORTHANDS, POLICY, DISCOVERY, MODEL_API, SHARD_KEY, SHARD_MODE, SHARD_SET, SCALING, CANARY, CANARY_POLICY)
+SHORTHANDS: Final = {CACHE: "cache.enabled", TIMEOUT: "timeouts.request", RETRIES: "retries.attempts"}
+BARE_SECONDS_MAX: Final = 600
+"""A larger timeout without a unit is probably meant as milliseconds."""
+
+
+class MissingUnit(ValueError):
+    """A value is valid as seconds, but was probably not meant so."""
 
 
 class _Policy(TrafficPolicy, frozen=True, kw_only=True):
@@ -32,42 +28,48 @@ class _Policy(TrafficPolicy, frozen=True, kw_only=True):
     outlier: Outlier
 
 
-def is_ours(name: str) -> bool:
-    return name.startswith(PREFIX)
-
-
-def is_discoverable(annotations: Mapping[str, str]) -> bool:
-    return BOOLEANS.get(annotations.get(DISCOVERY, "").strip().lower(), True)
-
-
-def traffic_policy(annotations: Mapping[str, str]) -> tuple[dict[str, Any], list[str]]:
-    """A fragment of a service's configuration, and the problems. One problem discards all of it: caching without the intended
-    `key_headers`, for example, would mix up tenants."""
+def traffic_policy(annotations: Mapping[str, str]) -> dict[str, Any]:
+    """A fragment of a service's configuration. One mistake spoils all of it: caching without the intended `key_headers`, for example,
+    would mix up tenants."""
     policy: dict[str, Any] = {}
-    problems = []
-    for name, text in sorted(annotations.items()):
+    for name in sorted(annotations.keys() & TRAFFIC_ANNOTATIONS):
+        if name == MODEL_API:
+            policy |= {"model_api": {}} if boolean(annotations, name, default=False) else {}
+            continue
         try:
-            for block, fields in _parse(name, text).items():
+            for block, fields in _parse(name, annotations[name]).items():
                 policy.setdefault(block, {}).update(fields)
         except ValueError as error:
-            problems.append(f"annotation {name}: {error}")
-    return {} if problems else policy, problems
+            raise ValueError(f"annotation {name}: {error}") from None
+    return policy
 
 
 def _parse(name: str, text: str) -> dict[str, dict[str, Any]]:
-    if name in SHORTHANDS:
-        return parse_overrides([f"{SHORTHANDS[name]}={text}"], _Policy)
+    blocks = parse_overrides(_entries(name, text), _Policy)
+    if blocks.get("cache", {}).get("tiers"):
+        raise ValueError("cache.tiers can only be set in the caller's configuration")
     if name == POLICY:
-        blocks = parse_overrides(text.replace("\n", ",").split(","), _Policy)
-        if blocks.get("cache", {}).get("tiers"):
-            raise ValueError("cache.tiers can only be set in the caller's configuration")
         for path, message in conflicts({"": msgspec.convert(blocks, Service)}, ""):
             raise ValueError(f"{path.lstrip('.')}: {message}")
-        return blocks
-    if name in (DISCOVERY, MODEL_API):
-        if text.strip().lower() not in BOOLEANS:
-            raise ValueError(f"found {text[:60]!r}, expected true or false")
-        return {"model_api": {}} if name == MODEL_API and BOOLEANS[text.strip().lower()] else {}
-    if is_ours(name) and name not in KNOWN:
-        raise ValueError(f"unknown on a Service, expected one of {', '.join(KNOWN)}")
-    return {}
+    return blocks
+
+
+def _entries(name: str, text: str) -> list[str]:
+    return [f"{SHORTHANDS[name]}={text}"] if name in SHORTHANDS else text.replace("\n", ",").split(",")
+
+
+def check_timeout_units(annotations: Mapping[str, str]) -> None:
+    for name in (TIMEOUT, POLICY):
+        for entry in _entries(name, annotations.get(name, "")):
+            field, _, number = (part.strip() for part in entry.partition("="))
+            if field.startswith("timeouts.") and number.isdecimal() and float(number) > BARE_SECONDS_MAX:
+                raise MissingUnit(f"annotation {name}: found {number[:20]!r}, expected a unit: {number[:20]}ms or {number[:20]}s")
+
+
+def boolean(annotations: Mapping[str, str], name: str, *, default: bool) -> bool:
+    if name not in annotations:
+        return default
+    value = BOOLEANS.get(annotations[name].lower())
+    if value is None:
+        raise ValueError(f"annotation {name}: found {annotations[name][:60]!r}, expected true or false")
+    return value

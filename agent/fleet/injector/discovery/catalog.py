@@ -1,138 +1,24 @@
 """Indexes the cluster's objects and resolves destinations against them. Does no I/O."""
 
-import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, cast
+from typing import Final
 
 from msgspec.structs import replace
 
-from agent.core.units import PLAIN_NAME
-from agent.fleet.coordinator.annotations import rollout_plan, scaling_policy
 from agent.fleet.discovery.messages import POD, Backend, Declaration, DeclaredShards, Membership, Resolution, ServiceInfo
-from agent.fleet.injector.constants import INGRESS_PORT, OWN_PORTS, PREFIX
-from agent.fleet.injector.discovery.annotations import (
-    CANARY,
-    CANARY_POLICY,
-    KNOWN,
-    SCALING,
-    SHARD_KEY,
-    SHARD_MODE,
-    SHARD_SET,
-    is_discoverable,
-    is_ours,
-    traffic_policy,
-)
+from agent.fleet.injector.constants import CANARY, INGRESS_PORT, OWN_PORTS, PREFIX
+from agent.fleet.injector.discovery.declared import Declared, declared_by
 from agent.fleet.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
 from agent.fleet.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Port, Service
 from agent.fleet.kubernetes.reflector import Key, Resource
-from agent.fleet.placement.document import STRENGTH, Mode
 from agent.fleet.ports import in_ranges
-from agent.proxy.routing.keys import key_problem
 
-_OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
-"""Values of `appProtocol` that skip protocol detection."""
 _PLAINTEXT_PORTS: Final = OWN_PORTS - {INGRESS_PORT}
 
 Term = Key | str
 """What objects are indexed by: a Service's key, an IP address, or an external ``HOST:PORT``, with an empty host for a node port.
 ``pod NAMESPACE/NAME`` finds the slices that list a pod, and ``canary NAMESPACE/NAME`` the Services that name this one as their canary.
-``sharded NAMESPACE`` finds those that declare shards, or may have."""
-KEY_LENGTH_MAX: Final = 1024
-_SERVICE_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-
-
-class Declared(Resource):
-    """`shards` and `canary`, a Service's name, are the last valid ones. `declaration.canary` is that name too, or None."""
-
-    shards: DeclaredShards | None
-    are_shards_unknown: bool
-    canary: str
-    declaration: Declaration
-    problems: list[str]
-
-
-def declared_by(service: Service, before: Declared | None, has_history: bool) -> Declared:
-    """Read a Service's annotations for shards, scaling and a canary. A mistake in one of the three leaves that one as it was.
-
-    Without `has_history`, the Service may have had valid annotations that this process has never seen.
-    """
-    annotations = {name: text.strip() for name, text in service.metadata.annotations.items() if text.strip()}
-    has_misspelling = any(is_ours(name) and name not in KNOWN for name in annotations)
-    problems: list[str] = []
-
-    def read[T](parse: Callable[[Service, Mapping[str, str]], T]) -> tuple[T | None, bool]:
-        """Return the value and whether it counts. An absent one does not while another annotation may be its misspelling."""
-        try:
-            value = parse(service, annotations)
-        except ValueError as error:
-            problems.append(f"{error}; nothing has changed")
-            return None, False
-        return value, bool(value) or not has_misspelling
-
-    shards, has_shards = read(_shards)
-    scaling, has_scaling = read(_scaling)
-    canary, has_canary = read(_canary)
-    mentions_shards = any("shard" in name for name in annotations)
-    was_unknown = before.are_shards_unknown if before is not None else not has_history
-    version = service.metadata.resource_version
-    return Declared(
-        metadata=service.metadata,
-        shards=shards if has_shards or before is None else before.shards,
-        are_shards_unknown=not has_shards and was_unknown and mentions_shards,
-        canary=(canary or "") if has_canary or before is None else before.canary,
-        declaration=Declaration(
-            revision=int(version) if version.isdecimal() else 0,
-            port=service.main_port,
-            scaling=scaling if has_scaling else None,
-            canary=canary if has_canary else None,
-            canary_policy=annotations.get(CANARY_POLICY, "") if canary else "",
-        ),
-        problems=problems,
-    )
-
-
-def _shards(service: Service, annotations: Mapping[str, str]) -> DeclaredShards | None:
-    if SHARD_KEY not in annotations:
-        for name in (SHARD_MODE, SHARD_SET):
-            if name in annotations:
-                raise ValueError(f"annotation {name}: is set, but {SHARD_KEY} is not")
-        return None
-    text = annotations[SHARD_KEY]
-    key = tuple(text.replace(",", " ").split())
-    if not key or not text.isascii() or len(text) > KEY_LENGTH_MAX:
-        raise ValueError(f"annotation {SHARD_KEY}: found {text[:60]!r}, expected key sources in up to {KEY_LENGTH_MAX} ASCII characters")
-    for problem in filter(None, map(key_problem, key)):
-        raise ValueError(f"annotation {SHARD_KEY}: {problem}")
-    mode = annotations.get(SHARD_MODE, "").lower()
-    if mode and mode not in STRENGTH:
-        raise ValueError(f"annotation {SHARD_MODE}: found {mode[:60]!r}, expected one of {', '.join(STRENGTH)}")
-    name = annotations.get(SHARD_SET, service.qualified_name)
-    if PLAIN_NAME.fullmatch(name) is None:
-        raise ValueError(f"annotation {SHARD_SET}: found the set {name[:130]!r}, expected up to 64 letters, digits, ., _ and -")
-    return DeclaredShards(service=service.qualified_name, port=service.main_port, set=name, key=key, mode=cast("Mode", mode) or None)
-
-
-def _scaling(service: Service, annotations: Mapping[str, str]) -> str:
-    text = annotations.get(SCALING, "")
-    try:
-        if text:
-            scaling_policy(service.qualified_name, text)
-    except ValueError as error:
-        raise ValueError(f"annotation {SCALING}: {error}") from None
-    return text
-
-
-def _canary(service: Service, annotations: Mapping[str, str]) -> str:
-    """A policy may stay between rollouts."""
-    name = annotations.get(CANARY, "")
-    if name and (_SERVICE_NAME.fullmatch(name) is None or name == service.metadata.name):
-        raise ValueError(f"annotation {CANARY}: found {name[:80]!r}, expected the name of another Service in this namespace")
-    try:
-        rollout_plan(name, annotations.get(CANARY_POLICY, ""))
-    except ValueError as error:
-        if name:
-            raise ValueError(f"annotation {CANARY_POLICY}: {error}") from None
-    return name
+``sharded NAMESPACE`` finds those that declare shards, or may have, and ``annotated NAMESPACE`` those with any annotation."""
 
 
 class Index[R: Resource]:
@@ -177,20 +63,30 @@ class Catalog:
         self.routes = Index(_parents, self._reads, on_change)
         self.grpc_routes = Index(_parents, self._reads, on_change)
 
-    def update_service(self, old: Service | None, new: Service | None, has_history: bool = True) -> None:
-        """`has_history` is false for the Services that exist when this process starts."""
+    def update_service(self, old: Service | None, new: Service | None, recorded: Mapping[str, str] | None = None) -> None:
+        """`recorded` holds the annotations that were accepted before this process saw the Service, or is None if they are unknown."""
         self.services.update(old, new)
         before = self.declared.newest(old.key) if old is not None else None
-        self.declared.update(before, declared_by(new, before, has_history) if new is not None else None)
+        if before is not None and new is not None and before.metadata.uid == new.metadata.uid and not before.are_shards_unknown:
+            recorded = before.accepted
+        try:
+            declared = declared_by(new, recorded) if new is not None else None
+        except ValueError:  # another release, or a person, has written the record
+            declared = declared_by(new, None) if new is not None else None
+        self.declared.update(before, declared)
 
     def problems(self, service: Service) -> list[str]:
-        """The mistakes in the annotations for shards, scaling and the canary."""
+        """The mistakes in a Service's annotations."""
         declared = self.declared.newest(service.key)
         if declared is None:
             return []
         if declared.declaration.canary and self._declaration(declared).canary is None:
             return [*declared.problems, f"annotation {CANARY}: found no Service {declared.canary}; nothing changes until it exists"]
         return declared.problems
+
+    def is_discoverable(self, service: Service) -> bool:
+        declared = self.declared.newest(service.key)
+        return declared is None or declared.is_discoverable
 
     def resolve(self, namespace: str, host: str, port: int) -> tuple[Resolution, set[Term]]:
         """What a destination means to a caller in `namespace`, and the terms whose change could alter that."""
@@ -215,7 +111,7 @@ class Catalog:
             return Resolution(host, number, identity=self._identity(host, number) or self._external_identity(host, number))
         info = self._describe(service, port)
         assert info.cluster_ip is not None
-        if not is_discoverable(service.metadata.annotations):
+        if not self.is_discoverable(service):
             return Resolution(host, number, identity=info.cluster_ip.identity)
         translations = self._attached_routes(service, port, namespace) or self._attached_routes(service, port, service.metadata.namespace)
         backends = sorted({backend for translation in translations for backend in translation.backends})
@@ -288,25 +184,27 @@ class Catalog:
 
     def _attached_routes(self, service: Service, port: Port, namespace: str) -> list[Translation]:
         """GRPCRoutes take precedence over HTTPRoutes on the same port."""
-        for index in (self.grpc_routes, self.routes):
-            translations = [
-                self.translate(route, port.port)
-                for route in index.all(service.key)
-                if route.metadata.namespace == namespace
-                and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
-            ]
-            if usable := [translation for translation in translations if translation.routes]:
-                return usable
-        return []
+        return self.attached(self.grpc_routes, service, port, namespace) or self.attached(self.routes, service, port, namespace)
+
+    def attached(self, index: Index[HttpRoute], service: Service, port: Port, namespace: str) -> list[Translation]:
+        """A namespace's routes for this port that have a usable rule."""
+        translations = [
+            self.translate(route, port.port)
+            for route in index.all(service.key)
+            if route.metadata.namespace == namespace
+            and any(key == service.key and ref.selects(port) for key, ref in route.service_parents())
+        ]
+        return [translation for translation in translations if translation.routes]
 
     def _describe(self, service: Service, port: Port) -> ServiceInfo:
-        config, _ = traffic_policy(service.metadata.annotations)
-        if port.app_protocol in _OPAQUE_PROTOCOLS:
+        declared = self.declared.newest(service.key)
+        config = dict(declared.policy) if declared is not None else {}
+        if not port.carries_requests:
             config["protocol"] = "tcp"
         endpoints = self._endpoints(service, port)
         cluster_ip = Backend(service.addresses[0], port.port, identity=self._service_identity(service, port))
         kube_proxy_decides = service.spec.session_affinity != "None" or service.spec.internal_traffic_policy != "Cluster"
-        if kube_proxy_decides or not is_discoverable(service.metadata.annotations):
+        if kube_proxy_decides or not self.is_discoverable(service):
             endpoints = []
         # Another port may lead to another of the application's. If it does not, the pod that gets a request forwards it.
         is_sharded = (port.targets_agent or len(service.spec.ports) == 1) and config.get("protocol") != "tcp"
@@ -348,6 +246,8 @@ def _parents(route: HttpRoute) -> list[Term]:
 def _declared_terms(declared: Declared) -> list[Term]:
     namespace = declared.metadata.namespace
     terms: list[Term] = [declared.key]
+    if declared.accepted or declared.problems:
+        terms.append(f"annotated {namespace}")
     if declared.canary:
         terms.append(f"canary {namespace}/{declared.canary}")
     if declared.shards is not None or declared.are_shards_unknown:

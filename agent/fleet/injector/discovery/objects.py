@@ -1,11 +1,14 @@
 """The fields of Kubernetes objects that discovery reads."""
 
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
 
 from agent.fleet.injector.constants import INGRESS_PORT
 from agent.fleet.kubernetes.reflector import Resource
+
+_OPAQUE_PROTOCOLS: Final = ("tcp", "mysql", "postgresql", "smtp")
+"""Values of `appProtocol` that skip protocol detection."""
 
 
 class Port(Struct, rename="camel"):
@@ -20,14 +23,26 @@ class Port(Struct, rename="camel"):
     def targets_agent(self) -> bool:
         return self.target_port in (INGRESS_PORT, "pilotfish-in")
 
+    @property
+    def carries_requests(self) -> bool:
+        """Whether callers may find HTTP on it."""
+        return self.protocol == "TCP" and self.app_protocol not in _OPAQUE_PROTOCOLS
+
 
 class ServiceSpec(Struct, rename="camel"):
+    type: str = "ClusterIP"
+    cluster_ip: str = field(default="", name="clusterIP")
     cluster_ips: list[str] = field(default_factory=list, name="clusterIPs")
     external_ips: list[str] = field(default_factory=list, name="externalIPs")
     ports: list[Port] = []
     selector: dict[str, str] = {}
     session_affinity: str = "None"
     internal_traffic_policy: str = "Cluster"
+
+    @property
+    def has_no_cluster_ip(self) -> bool:
+        """Also right at admission, before an address is allocated."""
+        return self.type == "ExternalName" or "None" in (self.cluster_ip, *self.cluster_ips)
 
 
 class Ingress(Struct, frozen=True, rename="camel"):

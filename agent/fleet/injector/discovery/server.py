@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from itertools import chain
@@ -16,9 +16,11 @@ from agent.core.pod_environment import SERVICES_VARIABLE
 from agent.fleet.discovery.messages import PATH, SUBSCRIPTIONS_MAX, Hello, Subscription
 from agent.fleet.injector.cluster_domain import cluster_domain
 from agent.fleet.injector.constants import AGENT, MTLS
+from agent.fleet.injector.discovery.accepted import AcceptedAnnotations
 from agent.fleet.injector.discovery.catalog import Catalog, Term, owning_service
 from agent.fleet.injector.discovery.objects import EndpointSlice, GrpcRoute, HttpRoute, Node, Pod, Service
 from agent.fleet.injector.discovery.status import GATEWAY_API, StatusWriter
+from agent.fleet.injector.records import Records
 from agent.fleet.kubernetes.client import Kubernetes
 from agent.fleet.kubernetes.reflector import Reflector
 from agent.runtime.log import Logger
@@ -33,6 +35,7 @@ HANDSHAKES_PER_S: Final = 500
 STREAM_BYTES: Final = 56 * 1024
 RESERVED_BYTES: Final = 96 * 1024 * 1024
 """For the process, the catalog and handshakes."""
+RECORDS_WAIT_S: Final = 30.0
 BATCH_S: Final = 0.05
 """Changes within this time are sent as one."""
 
@@ -77,7 +80,7 @@ class _Stream:
 class DiscoveryServer:
     """Refuses agents beyond `streams_max`, which keep their last known state and retry. 0 is unlimited."""
 
-    def __init__(self, api: Kubernetes, log: Logger, streams_max: int = 0) -> None:
+    def __init__(self, api: Kubernetes, log: Logger, streams_max: int = 0, records: Records | None = None) -> None:
         self.streams_max = streams_max
         self.refused = 0
         self.follow_pod: Callable[[str, Callable[[bytes], None]], AbstractContextManager[None]] = lambda uid, send: nullcontext()
@@ -85,6 +88,8 @@ class DiscoveryServer:
         self._stale = False
         catalog = self._catalog = Catalog(cluster_domain(), self._invalidate)
         self._status = StatusWriter(api, catalog, log)
+        self._records = records
+        self._accepted = AcceptedAnnotations(records, catalog, log) if records is not None else None
         self._nodes = Reflector(api, "/api/v1/nodes", Node, log, catalog.nodes.update)
         self._routes = Reflector(api, f"{GATEWAY_API}/httproutes", HttpRoute, log, self._route_changed, optional=True)
         self._grpc_routes = Reflector(api, f"{GATEWAY_API}/grpcroutes", GrpcRoute, log, self._grpc_route_changed, optional=True)
@@ -140,7 +145,10 @@ class DiscoveryServer:
     async def run(self) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for work in (*(reflector.run() for reflector in self._reflectors), self._publish(), self._write_status()):
+            if self._records is not None:
+                tasks.create_task(self._records.watch.run())
+                await self._wait_for_records(self._records)
+            for work in (*(reflector.run() for reflector in self._reflectors), self._publish(), self._write_status(), self._save()):
                 tasks.create_task(work)
             while True:
                 await asyncio.sleep(1)
@@ -150,6 +158,13 @@ class DiscoveryServer:
                     self._changed.set()
                 if self._stale:
                     await _close([stream for stream in self.streams if random.random() < 1 / STALE_STREAM_S])
+
+    async def _wait_for_records(self, records: Records) -> None:
+        """Without them, a Service that has a mistake would lose its policy. Discovery matters more, if they stay unreadable."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RECORDS_WAIT_S):
+                while not records.watch.synced:  # noqa: ASYNC110
+                    await asyncio.sleep(BATCH_S)
 
     async def stop(self) -> None:
         await self._runner.cleanup()
@@ -213,7 +228,12 @@ class DiscoveryServer:
                 self._track(topic, set())
 
     def _service_changed(self, old: Service | None, new: Service | None) -> None:
-        self._catalog.update_service(old, new, has_history=self._services.synced)
+        recorded: Mapping[str, str] | None = {} if self._services.synced and old is None else None  # a new Service has had none
+        if self._accepted is not None and (service := new or old) is not None:
+            self._accepted.service_changed(service)
+            if not self._services.synced:
+                recorded = self._accepted.recorded(service)
+        self._catalog.update_service(old, new, recorded)
         self._status.service_changed(old, new)
 
     def _slice_changed(self, old: EndpointSlice | None, new: EndpointSlice | None) -> None:
@@ -268,7 +288,14 @@ class DiscoveryServer:
         while True:
             await asyncio.sleep(0.5)
             if self.current:
-                await self._status.flush(chain(self._routes.items.values(), self._grpc_routes.items.values()))
+                routes = chain(self._routes.items.values(), self._grpc_routes.items.values())
+                await self._status.flush(self._services.items.values(), routes)
+
+    async def _save(self) -> None:
+        while self._accepted is not None:
+            await asyncio.sleep(0.5)
+            if self.current:
+                await self._accepted.flush()
 
 
 def streams_within(memory_limit: int) -> int:

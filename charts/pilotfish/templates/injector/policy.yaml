@@ -103,9 +103,12 @@ spec:
     resourceRules:
       - { apiGroups: [apps], apiVersions: [v1], resources: [deployments, statefulsets, daemonsets], operations: [CREATE, UPDATE] }
       - { apiGroups: [batch], apiVersions: [v1], resources: [jobs, cronjobs], operations: [CREATE, UPDATE] }
+      - { apiGroups: [""], apiVersions: [v1], resources: [serviceaccounts], operations: [CREATE, UPDATE] }
+      - { apiGroups: [networking.k8s.io], apiVersions: [v1], resources: [ingresses], operations: [CREATE, UPDATE] }
+      - { apiGroups: [gateway.networking.k8s.io], apiVersions: ["*"], resources: [httproutes, grpcroutes], operations: [CREATE, UPDATE] }
   validations:
     - expression: "!has(object.metadata.annotations) || !object.metadata.annotations.exists(name, name.startsWith('pilotfish.io/'))"
-      message: pilotfish.io annotations have no effect on a workload; move them to its pod template
+      message: pilotfish.io annotations have no effect on this object; move them to a pod template, a Service or a Namespace
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -28,7 +28,7 @@ rules:
   {{- if include "pilotfish.discovery" . }}
   - { apiGroups: [""], resources: [services, pods, nodes], verbs: [list, watch] }
   # To report pods that have no agent or need a restart.
-  - { apiGroups: [""], resources: [events], verbs: [create] }
+  - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes], verbs: [list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }
@@ -51,6 +51,10 @@ metadata:
   labels: {{- include "pilotfish.labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [list, watch] }
+  {{- if include "pilotfish.discovery" . }}
+  # One ConfigMap for each namespace holds its Services' last valid annotations, and the callers of its former pods.
+  - { apiGroups: [""], resources: [configmaps], verbs: [get, list, watch, create, patch] }
+  {{- end }}
   {{- if include "pilotfish.mtls" . }}
   # The issuer owns the CA's Secret, so that no Helm operation can replace it. RBAC cannot limit `create` to one name.
   - { apiGroups: [""], resources: [secrets], verbs: [create] }

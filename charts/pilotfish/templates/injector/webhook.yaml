@@ -57,20 +57,22 @@ webhooks:
         - { key: pilotfish.io/inject, operator: NotIn, values: ["true", enabled, "false", disabled] }
         {{- end }}
   {{- end }}
-  # Refuses a mistake in a Namespace's annotations when it is made, instead of at the next pod.
-  - name: namespace-annotations.pilotfish.io
+  # These refuse a mistake in annotations when it is made. An injector that is down blocks nothing.
+  {{- range $kind := list "namespace" "service" }}
+  - name: {{ $kind }}-annotations.pilotfish.io
     admissionReviewVersions: [v1]
     sideEffects: None
     failurePolicy: Ignore
     matchConditions:
       - name: has-annotations
         expression: has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.startsWith('pilotfish.io/'))
-    timeoutSeconds: {{ .Values.injector.timeoutSeconds }}
+    timeoutSeconds: {{ $.Values.injector.timeoutSeconds }}
     clientConfig:
-      service: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, path: /namespace, port: 443 }
-      {{- with .Values.certificates.caBundle }}
+      service: { name: {{ $name }}, namespace: {{ $.Release.Namespace }}, path: /{{ $kind }}, port: 443 }
+      {{- with $.Values.certificates.caBundle }}
       caBundle: {{ . }}
       {{- end }}
     rules:
-      - { apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [CREATE, UPDATE], scope: Cluster }
+      - { apiGroups: [""], apiVersions: [v1], resources: [{{ $kind }}s], operations: [CREATE, UPDATE] }
+  {{- end }}
 {{- end }}

@@ -1,6 +1,7 @@
 """The cluster check's rules, on pods from the real injector. tests/across/kubernetes/test_check.py runs it against an API server."""
 
 import base64
+import dataclasses
 import datetime
 import time
 from unittest.mock import Mock
@@ -9,10 +10,12 @@ import msgspec
 import pytest
 
 from agent.cli.kubernetes_check.control_plane import check_authority, check_serving_certificates
+from agent.cli.kubernetes_check.discovery import build_catalog, check_service_annotations
 from agent.cli.kubernetes_check.objects import Pods
-from agent.cli.kubernetes_check.pods import check_opt_outs, check_pods, check_services, follow_caller_lists
+from agent.cli.kubernetes_check.pods import check_namespaces, check_opt_outs, check_pods, check_services, follow_caller_lists
 from agent.cli.kubernetes_check.release import Release
 from agent.cli.kubernetes_check.scrapes import check_scrapes
+from agent.cli.kubernetes_check.workloads import check_misplaced, check_templates
 from agent.fleet.identity.authority import advance
 from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
 from agent.fleet.injector.pod import PASS_ALL, inject
@@ -178,3 +181,60 @@ def test_missing_kubectl_is_explained(tmp_path, monkeypatch):
     done = pilotfish("check", "--kubernetes")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith("pilotfish check: cannot run kubectl")
+
+
+def deployment(own=None, in_template=None):
+    template = {"metadata": {"annotations": in_template}, "spec": {"containers": [{"name": "app", "image": "app"}]}}
+    return {"kind": "Deployment", "metadata": {"namespace": "shop", "name": "web", "annotations": own}, "spec": {"template": template}}
+
+
+@pytest.mark.parametrize(
+    ("annotations", "message"),
+    [
+        ({"timeout": "1s"}, None),
+        ({"retrys": "2"}, "did you mean pilotfish.io/retries?"),
+        ({"canary": "web-2"}, "found no Service web-2"),
+        ({"scaling": "max_replicas=3"}, None),
+        ({"scaling": "max_replicas=3 kubernetes.name=wbe"}, "shop/deployment/wbe does not exist"),
+    ],
+)
+def test_annotations_of_a_service(annotations, message):
+    services = [service({f"pilotfish.io/{name}": text for name, text in annotations.items()})]
+    found = list(check_service_annotations(build_catalog(services, []), services, Pods([]), [deployment()]))
+    assert [(one.grave, message in one.what) for one in found] == ([(True, True)] if message else [])
+
+
+@pytest.mark.parametrize(
+    ("callers", "is_valid"),
+    [
+        ("/ns/shop/sa/web,/ns/shop/*,/ns/shop/sa/*,/ns/*,/*,anonymous,spiffe://cluster.local/ns/a/sa/b.c", True),
+        ("/ns/shop/web", False),
+        ("/ns/shop", False),
+        ("/ns/shop/serviceaccount/web", False),
+        ("/ns/Shop/sa/web", False),
+        ("/shop/web", False),
+        ("spiffe://other.example/ns/shop/sa/web", False),
+        ("spiffe://cluster.localhost/ns/shop/sa/web", False),
+    ],
+)
+def test_a_template_whose_caller_list_can_match_nobody(callers, is_valid):
+    release = dataclasses.replace(RELEASE, webhook={"webhooks": [{}]})
+    found = check_templates(release, {"shop": SHOP}, [deployment(in_template={"pilotfish.io/allow-callers": callers})])
+    assert summary(found) == ([] if is_valid else [("annotation", True)])
+
+
+def test_an_annotation_on_a_workload_counts_only_if_its_template_has_it_too():
+    strict = {"pilotfish.io/mtls": "strict"}
+    assert [one.do for one in check_misplaced([deployment(strict), deployment(strict, strict)])] == ["Move it to the pod template."]
+
+
+@pytest.mark.parametrize(
+    "namespace",
+    [
+        Namespace("shop", annotations={"pilotfish.io/inject": "enabled"}),
+        Namespace("shop", {"pilotfish.io/inject": "enable"}),
+        Namespace("shop", {"pilotfish.io/inject": "enabled", "pilotfish.io/mtls": "strict"}),
+    ],
+)
+def test_labels_and_annotations_of_a_namespace_that_are_mixed_up(namespace):
+    assert summary(check_namespaces(RELEASE, {"shop": namespace})) == [("annotation", True)]

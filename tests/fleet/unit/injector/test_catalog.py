@@ -1,5 +1,7 @@
 """How destinations resolve to Services, routes and identities."""
 
+from contextlib import suppress
+
 import msgspec
 import pytest
 from hypothesis import given
@@ -71,15 +73,15 @@ FIELDS = [f"{block}.{name}" for block in ("cache", "balance", "retries") for nam
 
 @given(st.sampled_from(FIELDS), st.sampled_from(["1", "0", "-1", "5s", "nan", "null", "true", "maglev", "a b", "é€"]) | st.text(max_size=8))
 def test_any_policy_annotation_is_reported_or_usable(field, value):
-    policy, problems = traffic_policy({"pilotfish.io/policy": f"{field}={value}"})
-    assert bool(policy) != bool(problems)
-    RouteTable({"api": msgspec.json.decode(msgspec.json.encode(policy), type=config.Service)})
+    with suppress(ValueError):
+        policy = traffic_policy({"pilotfish.io/policy": f"{field}={value}"})
+        try:
+            RouteTable({"api": msgspec.json.decode(msgspec.json.encode(policy), type=config.Service)})
+        except ValueError as error:
+            pytest.fail(f"an agent refuses the accepted policy: {error}")
 
 
 def test_an_annotation_marks_a_model_api():
-    policies = [traffic_policy({"pilotfish.io/model-api": text}) for text in ("true", "false", "vllm")]
-    assert [(msgspec.convert(policy, config.Service).model_api is not None, len(problems)) for policy, problems in policies] == [
-        (True, 0),
-        (False, 0),
-        (False, 1),
-    ]
+    assert [traffic_policy({"pilotfish.io/model-api": text}) for text in ("true", "false")] == [{"model_api": {}}, {}]
+    with pytest.raises(ValueError, match="model-api: found 'vllm', expected true or false"):
+        traffic_policy({"pilotfish.io/model-api": "vllm"})

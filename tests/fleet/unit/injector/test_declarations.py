@@ -7,8 +7,8 @@ from agent.fleet.coordinator.annotations import rollout_plan, scaling_policy
 from agent.fleet.discovery.own_services import OwnServices
 from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.discovery.catalog import Catalog
+from agent.fleet.injector.discovery.findings import pod_problem
 from agent.fleet.injector.discovery.objects import EndpointSlice, Service
-from agent.fleet.injector.discovery.status import pod_problem
 from agent.fleet.injector.pod import inject
 
 SHARDED = {"shard-key": "header:X-Room, path:/rooms/{key}", "shard-mode": "exclusive"}
@@ -27,7 +27,7 @@ class Cluster:
         self.catalog = Catalog("cluster.local", lambda term: None)
         self.chat = service("chat", annotations)
         for one, pod in ((self.chat, "old"), (service("chat-canary", {}), "new")):
-            self.catalog.update_service(None, one, has_history)
+            self.catalog.update_service(None, one, {} if has_history else None)
             self.select(one.metadata.name, pod)
 
     def select(self, name, pod):
@@ -101,7 +101,7 @@ def test_a_misspelt_name_or_a_missing_canary_removes_nothing():
     cluster.annotate({"shardkey": "client", "scalling": "max_replicas=4", "canary": "chat-cannary"})
     (old,) = cluster.memberships("old")
     assert (old.shards, old.declaration.scaling, old.declaration.canary) == (before, None, None)
-    assert "found no Service chat-cannary" in cluster.catalog.problems(cluster.chat)[0]
+    assert "found no Service chat-cannary" in cluster.catalog.problems(cluster.chat)[-1]
 
 
 def test_after_an_injector_restart_a_mistake_keeps_running_pods_and_holds_back_new_ones():

@@ -36,7 +36,7 @@ def started(annotations=None, namespace=None, config=MESH):
 
 
 def findings(given, namespace=None, config=MESH, agent_config=PASS_ALL):
-    return dict(pod_findings(running_pod(given), namespace or shop(), config, agent_config))
+    return {one.reason: one.message for one in pod_findings(running_pod(given), namespace or shop(), config, agent_config)}
 
 
 def test_the_pod_overrides_its_namespace_which_overrides_the_chart():
