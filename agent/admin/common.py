@@ -7,6 +7,7 @@ from itertools import accumulate
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 from aiohttp import web
 
 from agent.admin import responses
@@ -19,6 +20,7 @@ from agent.framework.context import AgentContext
 from agent.framework.exposure import exposures, member_exposures
 from agent.framework.feature import FeatureSet
 from agent.proxy.plugins.status import PluginStatus
+from agent.proxy.telemetry.caller_report import CallerReport, caller_report
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
 from agent.proxy.telemetry.explain import explain, find
 from agent.proxy.telemetry.explanation import Explanation
@@ -65,6 +67,11 @@ class HealthApi(AdminApi):
     @Route("GET", "/metrics", "viewer", "Metrics for Prometheus or OpenMetrics", "text/plain,application/openmetrics-text")
     async def metrics(self, request: web.Request) -> web.Response:
         return await on_metrics(self.agent, self.features, self._scraping, request)
+
+    @Route("GET", "/callers", "viewer", "The pod's callers, with the latest addresses of those without mTLS", CallerReport)
+    async def callers(self, request: web.Request) -> web.Response:
+        report = caller_report(self.agent.path.inbound, perf_counter())
+        return web.Response(body=msgspec.json.encode(report), content_type="application/json")
 
 
 class CommonApi(AdminApi):

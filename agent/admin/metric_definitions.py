@@ -14,8 +14,8 @@ from agent.framework.metrics import Buckets, Families, MetricDefinitions, Metric
 from agent.framework.spec import FeatureSpec, resolve
 from agent.proxy.http import grpc
 from agent.proxy.plugins.status import PluginStatus
+from agent.proxy.telemetry.caller_report import port_label
 from agent.proxy.telemetry.counters import CLASSES, LATENCY_BOUNDS_S, OUTCOMES
-from agent.proxy.telemetry.inbound import ANY_PORT
 
 if TYPE_CHECKING:
     from agent.cache.http.bookkeeping import PartStats
@@ -77,8 +77,7 @@ def _idle_s(caller: CallerCounters) -> float | None:
 
 
 def _caller_labels(caller: CallerCounters) -> tuple[str, ...]:
-    port = "other" if caller.port == ANY_PORT else str(caller.port)
-    return port, caller.identity or ANONYMOUS, "true" if caller.identity else "false"
+    return port_label(caller), caller.identity or ANONYMOUS, "true" if caller.identity else "false"
 
 
 def _access_log_lines(path: DataPath) -> dict[str, int]:
@@ -132,6 +131,9 @@ _CALLER.counter(
 )
 _CALLER.gauge("pilotfish_inbound_open", "A caller's requests in flight and open non-HTTP connections", lambda caller: caller.open)
 _CALLER.gauge("pilotfish_inbound_idle_seconds", "Time since a caller's last request or connection that was not denied", _idle_s)
+_SERVICE.counter(
+    "pilotfish_requests_denied", "Requests that the service's sidecar did not authorize", lambda counters: counters.denied or None
+)
 _SERVICE.gauge("pilotfish_requests_in_flight", "Requests in flight", lambda counters: counters.in_flight)
 _SERVICE.counter(
     "pilotfish_grpc_calls",

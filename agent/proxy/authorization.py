@@ -7,7 +7,7 @@ from agent.core.http.head import RequestHead
 from agent.core.identity.config import AuthorizationRule, IdentityConfig
 from agent.core.identity.policy import ANONYMOUS, allows_everything, allows_request, rules_for
 from agent.proxy.http.spellings import Spellings
-from agent.proxy.telemetry.inbound import SELF, CallerCounters, InboundCounters
+from agent.proxy.telemetry.inbound import SELF, CallerCounters, InboundCounters, Source
 from agent.runtime.log import Logger
 
 IDENTITY_HEADER: Final = b"x-pilotfish-identity"
@@ -36,12 +36,20 @@ class Peer:
         self._last: RequestHead | None = None
         self._stamped: RequestHead | None = None
         self._counters: CallerCounters | None = None
+        self._source: Source | None = None
 
-    def counters_in(self, inbound: InboundCounters) -> CallerCounters:
+    def counters_in(self, inbound: InboundCounters, now: float) -> CallerCounters:
+        """Call as a request or relayed connection begins."""
         counters = self._counters
         if counters is None:
             counters = inbound.of(SELF if self.is_self else self.identity, self.port)
             self._counters = counters
+        if not self.identity:
+            source = self._source
+            if source is None or not source.is_listed:
+                source = counters.source(self.address)
+                self._source = source
+            source.called_at = now
         return counters
 
     def stamp(self, head: RequestHead) -> RequestHead:

@@ -90,7 +90,7 @@ class Downstream:
     def caller_counters(self) -> CallerCounters:
         """The counters of an inbound connection's caller."""
         peer = self.peer
-        return self.path.inbound.plain() if peer is None else peer.counters_in(self.path.inbound)
+        return self.path.inbound.plain() if peer is None else peer.counters_in(self.path.inbound, self.path.now)
 
     def is_https(self, policy: RoutePolicy | None) -> bool:
         """Whether an inbound request came over TLS, or an outbound one is sent over it. The applications do not see mTLS."""

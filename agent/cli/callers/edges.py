@@ -22,7 +22,7 @@ class Traffic(Struct, kw_only=True):
     per_s: float = 0.0
     failed_per_s: float = 0.0
     success_rate: float | None = None
-    """Of the measured interval, and None if nothing ended in it."""
+    """Of the measured interval, and None if nothing ended in it. Denied and reset calls are no successes."""
     total: int = 0
     """Since the agents started."""
 
@@ -35,6 +35,13 @@ class Traffic(Struct, kw_only=True):
         self.success_rate = max(1.0 - self.failed_per_s / self.per_s, 0.0) if self.per_s else None
 
 
+class Source(Struct):
+    address: str
+    idle_s: float
+    pod: str = ""
+    """``NAMESPACE/NAME``, if a pod had the address."""
+
+
 class Inbound(Traffic, kw_only=True):
     port: str
     caller: str
@@ -43,6 +50,8 @@ class Inbound(Traffic, kw_only=True):
     """Since the agents started, and not part of `total`."""
     idle_s: float | None = None
     """0 while something is open, and None if everything was denied."""
+    sources: list[Source] = []
+    """In a verdict: the latest addresses of a caller without mTLS."""
 
 
 class Outbound(Traffic, kw_only=True):
@@ -82,6 +91,7 @@ def inbound_traffic(pods: list[Pod]) -> list[Inbound]:
                 row = row_of(pod, count.labels, protocol)
                 if result == "denied":
                     row.denied += count.total
+                    row.add(count._replace(total=0), is_counted=True, is_failed=True)
                 else:
                     row.add(count, is_counted=True, is_failed=result == "failed")
                     admitted.setdefault((row.port, row.caller), []).append(row)
@@ -106,6 +116,10 @@ def outbound_traffic(pods: list[Pod]) -> list[Outbound]:
             add(pod, "http", count, is_counted=True, is_failed=count.labels["code"] == "5xx")
         for count in _counts(pod, "pilotfish_requests_failed_total"):
             add(pod, "http", count, is_counted=False, is_failed=count.labels["reason"] != "5xx")
+        for count in _counts(pod, "pilotfish_requests_denied_total"):
+            add(pod, "http", count, is_counted=False, is_failed=True)
         for count in _counts(pod, "pilotfish_tcp_connections_total"):
             add(pod, "tcp", count, is_counted=True, is_failed=count.labels["result"] == "failed")
+        for count in _counts(pod, "pilotfish_tcp_resets_total"):
+            add(pod, "tcp", count, is_counted=False, is_failed=True)
     return [rows[key] for key in sorted(rows)]

@@ -8,8 +8,10 @@ import msgspec
 
 from agent.cli.argument_types import duration
 from agent.cli.callers.edges import Inbound, Outbound, Traffic, inbound_traffic, outbound_traffic
+from agent.cli.callers.history import read_histories
 from agent.cli.callers.pods import observe
-from agent.cli.callers.verdicts import NamespaceReport, Verdict, report
+from agent.cli.callers.sources import describe, name_pods
+from agent.cli.callers.verdicts import NamespaceReport, Scope, Verdict, report
 from agent.cli.kubectl import Kubectl, KubectlError, add_kubectl
 from agent.cli.messages import fail
 from agent.core.identity.policy import ANONYMOUS, pattern_problem
@@ -50,10 +52,10 @@ def run(args: argparse.Namespace) -> int:
     namespaces = sorted({*args.namespace, *(pod.namespace for pod in pods)})
     if not namespaces:
         return fail("callers", f"found no pod {f'of {args.workload}' if args.workload else 'with an agent'}")
-    reports = []
-    for namespace in namespaces:
-        members = [pod for pod in pods if pod.namespace == namespace]
-        reports.append(report(namespace, members, args.since, args.allow_callers))
+    histories = read_histories(kubectl, namespaces)
+    scopes = [Scope(name, args.workload, [pod for pod in pods if pod.namespace == name], histories.get(name)) for name in namespaces]
+    reports = [report(scope, args.since, args.allow_callers) for scope in scopes]
+    name_pods(kubectl, [source for one in reports for row in (*one.strict.refused, *one.strict.earlier) for source in row.sources])
     inbound, outbound = inbound_traffic(pods), outbound_traffic(pods)
     if args.json:
         print(msgspec.json.format(msgspec.json.encode({"inbound": inbound, "outbound": outbound, "namespaces": reports})).decode())
@@ -73,7 +75,11 @@ def _span(seconds: float) -> str:
 
 
 def _last_call(row: Inbound) -> str:
-    return "-" if row.idle_s is None else "now" if row.idle_s < 1 else f"{_span(row.idle_s)} ago"
+    return "-" if row.idle_s is None else _ago(row.idle_s)
+
+
+def _ago(seconds: float) -> str:
+    return "now" if seconds < 1 else f"{_span(seconds)} ago"
 
 
 def _figures(row: Traffic) -> tuple[str, ...]:
@@ -106,6 +112,8 @@ def _verdicts(found: NamespaceReport, workload: str | None) -> Iterator[str]:
         yield from _verdict(subject, "take this allow-callers list", found.allow_callers, found.observed_s)
     if not found.pods:
         yield "  It has no pods."
+    elif found.observed_s < round(found.since_s, 1):
+        yield f"  Its callers are known for the last {_span(found.observed_s)} of {_span(found.since_s)}. Wait, or lower --since."
     for name, reason in list(found.unknown_pods.items())[:PODS_SHOWN]:
         yield f"  The callers of pod {name} are unknown: {reason}."
     if len(found.unknown_pods) > PODS_SHOWN:
@@ -123,3 +131,4 @@ def _verdict(subject: str, change: str, verdict: Verdict, observed_s: float) -> 
     for label, rows in (("Refused", verdict.refused), ("Refused if it returns", verdict.earlier)):
         for row in rows:
             yield f"  {label}: {row.caller} at {row.workload}:{row.port} ({row.protocol}, last call {_last_call(row)})"
+            yield from (f"    from {describe(source)}, {_ago(source.idle_s)}" for source in row.sources)

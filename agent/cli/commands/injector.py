@@ -127,6 +127,7 @@ def _apply_config_map(webhook: Webhook, listeners: list[Callable[[InjectorConfig
 
 async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Logger) -> int:
     from agent.features.injector.metrics import render_injector
+    from agent.fleet.injector.caller_recorder import CallerRecorder
     from agent.fleet.injector.cluster_state import ClusterState
     from agent.fleet.injector.discovery.server import DiscoveryServer, streams_within
     from agent.fleet.injector.issuer import Issuer
@@ -171,6 +172,10 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
                     cleanup.push_async_callback(issuer.stop)
                     if config.discovery is not None:
                         discovery.mount(issuer.app)
+                        if records is not None:
+                            recorder = CallerRecorder(records, pods, log)
+                            recorder.mount(issuer.app)
+                            cleanup.callback(tasks.create_task(recorder.run()).cancel)
                     addresses["issuer"] = await issuer.start()
                     cleanup.callback(tasks.create_task(issuer.run()).cancel)
             cleanup.push_async_callback(webhook.stop)

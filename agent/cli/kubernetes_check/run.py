@@ -5,6 +5,7 @@ from time import time
 
 from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check.control_plane import check_authority, check_injection, check_serving_certificates, check_workloads
+from agent.cli.kubernetes_check.denials import check_denials
 from agent.cli.kubernetes_check.discovery import build_catalog, check_routes, check_service_annotations
 from agent.cli.kubernetes_check.objects import ClusterFinding, Pods, annotations_of, error, labels_of, not_checked
 from agent.cli.kubernetes_check.pods import (
@@ -73,6 +74,7 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
             yield from check_scrapes(find_monitors(kubectl), find_scrapers(kubectl), services, pods)
         except KubectlError as failure:
             yield not_checked("Prometheus monitors", failure)
+        yield from check_denials(kubectl, pods)
 
 
 def _namespaces(kubectl: Kubectl, only: str | None) -> dict[str, Namespace]:

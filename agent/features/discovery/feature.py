@@ -26,6 +26,7 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.proxy.routing.config import Service, TrafficPolicy
 from agent.proxy.routing.endpoint import EndpointSpec
+from agent.proxy.telemetry.caller_report import caller_report
 from agent.proxy.upstream.dialer import Destination
 from agent.runtime import outbound
 
@@ -126,6 +127,10 @@ class DiscoveryFeature(Feature):
 
     async def stop(self) -> None:
         self._mesh.close()
+        if trust := self.agent.get(ISSUER_TRUST):
+            from agent.fleet.identity.authority import ISSUER_NAME
+
+            await self._client.hand_in(caller_report(self.agent.path.inbound, self.agent.path.clock()), trust, ISSUER_NAME)
 
     def _discover(self, host: str, port: int, resume: Callable[[], None]) -> Destination | None:
         if host in self._local_names or len(host) > HOST_LENGTH_MAX:

@@ -17,6 +17,7 @@ SPEC = FeatureSpec(
         "injector": ("agent.cli.commands.injector", "inject agents into pods: run the admission webhook, or patch a manifest"),
         "callers": ("agent.cli.commands.callers", "list who calls whom in a cluster, and whether a namespace can go strict"),
         "certificate": ("agent.cli.commands.certificate", "create or renew the injector's certificate"),
+        "dependents": ("agent.cli.commands.dependents", "before an uninstall: fail while pods still have an agent"),
         "node-plugin": ("agent.cli.commands.node_plugin", "redirect injected pods' connections from their node"),
         "pod": ("agent.cli.commands.pod", "lifecycle steps of an injected pod: redirect, await-redirect, await, leave"),
     },

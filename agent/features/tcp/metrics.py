@@ -19,6 +19,7 @@ RELAY.counter(
     lambda stats: {"relayed": stats.relayed, "failed": stats.failed},
     by="result",
 )
+RELAY.counter("pilotfish_tcp_resets", "Relayed connections that the server reset without a reply", lambda stats: stats.reset)
 RELAY.gauge("pilotfish_tcp_open_connections", "Connections being relayed", lambda stats: stats.open)
 RELAY.counter(
     "pilotfish_tcp_bytes",

@@ -16,13 +16,16 @@ import msgspec
 from agent.core.backoff import Backoff
 from agent.core.identity.config import PodCallers
 from agent.fleet.discovery.config import ServiceDiscovery
-from agent.fleet.discovery.messages import PATH, SUBSCRIPTIONS_MAX, CallersUpdate, Hello, Resolution, Subscription
+from agent.fleet.discovery.messages import CALLERS_PATH, PATH, SUBSCRIPTIONS_MAX, CallersUpdate, Hello, Resolution, Subscription
+from agent.proxy.telemetry.caller_report import CallerReport
 from agent.runtime.http_client import client_session, system_context
 from agent.runtime.log import Logger
 
 HEARTBEAT_S: Final = 5.0
 BACKOFF_MIN_S: Final = 0.1
 BACKOFF_MAX_S: Final = 10.0
+HAND_IN_S: Final = 3.0
+HAND_IN_ATTEMPTS: Final = 3
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 _DECODER: Final = msgspec.json.Decoder(Hello | Resolution | CallersUpdate)
 
@@ -165,6 +168,27 @@ class DiscoveryClient:
                 else:
                     backoff.grow()
                 await asyncio.sleep(backoff.delay_s * random.uniform(0.5, 1) + self._reconnect_s * random.random())
+
+    async def hand_in(self, report: CallerReport, trust: Callable[[], ssl.SSLContext], server_name: str) -> None:
+        """Leave the pod's callers with the injector, so that they outlast the pod."""
+        if self.own_pod is None:
+            return
+        url, query = self._config.server + CALLERS_PATH, {"pod": self.own_pod.pod_uid}
+        body, problem = msgspec.json.encode(report), "timed out"
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HAND_IN_S):
+                for _ in range(HAND_IN_ATTEMPTS):  # each may reach another replica
+                    try:
+                        async with (
+                            client_session(aiohttp.ClientTimeout(total=HAND_IN_S)) as session,
+                            session.post(url, params=query, data=body, ssl=trust(), server_hostname=server_name, raise_for_status=True),
+                        ):
+                            return
+                    except aiohttp.ClientResponseError as error:
+                        problem = f"status {error.status}"
+                    except (OSError, aiohttp.ClientError) as error:
+                        problem = str(error) or type(error).__name__
+        self._log.info("callers not recorded", error=problem)
 
     async def _receive(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         outdated = set(self.lookups)

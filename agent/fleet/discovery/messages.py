@@ -8,6 +8,8 @@ from agent.core.identity.config import PodCallers
 from agent.proxy.routing.config import ShardRouting
 
 PATH: Final = "/v1/discovery"
+CALLERS_PATH: Final = "/v1/callers"
+"""Takes the `CallerReport` of an agent that is stopping."""
 SUBSCRIPTIONS_MAX: Final = 4096
 """Per agent."""
 HOST_LENGTH_MAX: Final = 254
@@ -60,6 +62,8 @@ class Declaration(Struct, frozen=True, kw_only=True):
     scaling: str | None = ""
     canary: str | None = ""
     canary_policy: str = ""
+    other_ports: dict[int, int] = {}
+    """The Service's further ports that a rollout shifts, each with the canary's."""
 
 
 class Membership(Struct, frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ from agent.fleet.injector.pod import unsupported_reason
 from agent.fleet.injector.pod_warnings import unused_annotations
 from agent.fleet.injector.policy import Namespace, asks_for_protection, check_namespace, effective_settings, has_floor
 from agent.fleet.injector.record import own_annotations, read_record, record_of
+from agent.fleet.injector.workload import workload_name
 from agent.fleet.kubernetes.reflector import Metadata, Resource
 
 _KEPT_VARIABLES: Final = (constants.RECORD, constants.SAVED_ANNOTATIONS)
@@ -47,16 +48,35 @@ class _Spec(Struct, rename="camel"):
     os: dict[str, str] | None = None
 
 
-class _Status(Struct, frozen=True):
+class _ContainerStatus(Struct, rename="camel"):
+    name: str
+    restart_count: int = 0
+
+
+class _Status(Struct, rename="camel"):
     phase: str = ""
+    init_container_statuses: list[_ContainerStatus] | None = None
+    container_statuses: list[_ContainerStatus] | None = None
+    """Both lists are dropped after decoding."""
+    has_agent_restarted: bool = False
+
+    def __post_init__(self) -> None:
+        containers = (*(self.init_container_statuses or ()), *(self.container_statuses or ()))
+        self.has_agent_restarted = any(one.name == constants.AGENT and one.restart_count for one in containers)
+        self.init_container_statuses = self.container_statuses = None
 
 
 class _PodMetadata(Metadata, rename="camel"):
     deletion_timestamp: str | None = None
+    owner_references: list[dict[str, Any]] | None = None
+    """Dropped after decoding."""
     is_mirror: bool = False
+    workload: str = ""
 
     def __post_init__(self) -> None:
         self.is_mirror = constants.MIRROR in self.annotations
+        self.workload = workload_name({"name": self.name, "labels": self.labels, "ownerReferences": self.owner_references})
+        self.owner_references = None
         super().__post_init__()
 
 
@@ -66,7 +86,7 @@ class RunningPod(Resource):
     metadata: _PodMetadata
     spec: _Spec | None = None
     """Dropped after decoding."""
-    status: _Status = _Status()
+    status: _Status = field(default_factory=_Status)
     environ: dict[str, str] = field(default_factory=dict)
     """The agent's variables that describe its injection."""
     unsupported: str = ""
@@ -84,8 +104,12 @@ class RunningPod(Resource):
                 self.environ = {name: environ[name] for name in _KEPT_VARIABLES if name in environ}
 
     @property
+    def has_ended(self) -> bool:
+        return self.status.phase in ("Succeeded", "Failed")
+
+    @property
     def is_active(self) -> bool:
-        return self.status.phase not in ("Succeeded", "Failed") and not self.metadata.deletion_timestamp
+        return not self.has_ended and not self.metadata.deletion_timestamp
 
     @property
     def has_agent(self) -> bool:

@@ -65,6 +65,8 @@ class PodWatch:
         self._reported: dict[Key, tuple[str, list[Finding]]] = {}
         """The UID and findings of each object that has Events."""
         self._to_send, self._to_report = _Pending(), _Pending()
+        self.listeners: list[Callable[[str], None]] = []
+        """Called with the namespace of each pod that changes."""
         cluster.namespace_listeners.append(self._namespace_changed)
 
     async def run(self) -> None:
@@ -86,6 +88,12 @@ class PodWatch:
             del streams[send]
             if not streams:
                 del self._agents[uid]
+
+    def in_namespace(self, namespace: str) -> list[RunningPod]:
+        return [self._pods.items[namespace, name] for name in self._names.get(namespace, ())]
+
+    def by_uid(self, uid: str) -> RunningPod | None:
+        return self._pods.items.get(self._keys[uid]) if uid in self._keys else None
 
     def configuration_changed(self) -> None:
         for _, name in self._cluster.namespaces.items:
@@ -111,8 +119,11 @@ class PodWatch:
             self._to_report.add(new.key)
         elif old is not None:
             self._reported.pop(old.key, None)
+        if (pod := new or old) is not None:
+            for listener in self.listeners:
+                listener(pod.metadata.namespace)
 
-    async def _until_current(self) -> None:
+    async def until_current(self) -> None:
         watches = (self._pods, self._cluster.namespaces)
         while not all(watch.synced and watch.stale_for() < STALE_S for watch in watches):  # noqa: ASYNC110
             await asyncio.sleep(REPORT_S / 4)
@@ -120,7 +131,7 @@ class PodWatch:
     async def _send_updates(self) -> None:
         while True:
             for key in await self._to_send.take():
-                await self._until_current()
+                await self.until_current()
                 self._send(key)
                 await asyncio.sleep(0)
 
@@ -141,7 +152,7 @@ class PodWatch:
         while True:
             pause_s = REPORT_S
             for key in await self._to_report.take():
-                await self._until_current()
+                await self.until_current()
                 try:
                     await self._report(key)
                 except KubernetesError as error:

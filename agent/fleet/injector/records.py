@@ -44,6 +44,10 @@ class Records:
         found = self._cached(namespace)
         return found.data.get(key, "") if found is not None else ""
 
+    def namespaces(self) -> list[str]:
+        """Those that have a record."""
+        return [name.rpartition(".")[2] for _, name in self.watch.items]
+
     def _cached(self, namespace: str) -> ConfigMap | None:
         return self.watch.items.get((self._home, record_name(self._injector, namespace)))
 

@@ -358,7 +358,8 @@ class Acceptor:
         if authorizer is None or (self._peer is not None and authorizer.admits_tcp(self._peer)):
             return True
         if self._peer is not None:
-            self._peer.counters_in(self.path.inbound).connections.denied += 1
+            now = self.path.clock()
+            self._peer.counters_in(self.path.inbound, now).deny_connection(now)
         return False
 
     # -- protocol detection
@@ -448,6 +449,8 @@ class Acceptor:
             self._outgoing = None
         if relay is not None:
             relay.stats.open -= self._linked
+            if self._linked and relay.was_reset():
+                relay.stats.reset += 1
             relay.close(self._linked)
 
     def _serve_tcp(self) -> None:
@@ -460,7 +463,7 @@ class Acceptor:
         if self._relay is not None:
             is_health_check = self._eof and not self._received  # a load balancer's, which strict mode allows too
             if self._peer is not None and not is_health_check:
-                self._counted = self._peer.counters_in(self.path.inbound)
+                self._counted = self._peer.counters_in(self.path.inbound, self.path.clock())
                 self._counted.open += 1
             self.state = BUSY
             self.timer.deadline = 0.0

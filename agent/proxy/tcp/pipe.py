@@ -58,6 +58,7 @@ class PipeEnd:
         self.eof = False
         self.closed = False
         self.broken = False
+        self.was_reset = False
         self.watches_reset = False
         """Set for the client. A server's last bytes, such as its reason for a reset, wait until the client reads them."""
         self.last_write = 0
@@ -132,6 +133,7 @@ class PipeEnd:
 
     def connection_lost(self, error: BaseException | None) -> None:
         self.closed = True
+        self.was_reset = error is not None
         self._report_end()
         self._charge(0)
         if error is None and self.watches_reset and not self.eof and self.other is not None and self.other.charged > 0:

@@ -20,6 +20,8 @@ class TcpStats:
         self.open = 0
         self.relayed = 0
         self.failed = 0
+        self.reset = 0
+        """Those of `relayed` that the server reset before it had sent anything."""
         self.sent = ByteCounter()
         self.received = ByteCounter()
 
@@ -107,6 +109,11 @@ class Relay:
         cluster.connected(now, endpoint)
         endpoint.answered(now, self._latency_s)
         cluster.answered(now, self._latency_s)
+
+    def was_reset(self) -> bool:
+        """Whether the server broke the connection without a reply, as a sidecar does that denies its caller."""
+        server = self.server
+        return server is not None and server.was_reset and not server.greeting
 
     def close(self, used: bool) -> None:
         """Release the endpoint. A connection that was never used says nothing about its health."""

@@ -123,6 +123,8 @@ class ServiceCounters:
         self.failures: dict[str, int] = dict.fromkeys(FAILURES, 0)
         self.rejected = 0
         """An upstream's 4xx responses, and their gRPC counterparts."""
+        self.denied = 0
+        """Requests that the upstream's sidecar did not authorize."""
         self.abandoned = 0
         """Requests whose client gave up while the upstream was silent."""
         self.tunnels_opened = 0

@@ -4,6 +4,8 @@ from typing import Final
 
 CALLERS_MAX: Final = 256
 """Beyond this many pairs of port and caller, new ones count under `ANY_PORT`. Beyond twice as many, also as `OTHER_CALLERS`."""
+SOURCES_MAX: Final = 16
+"""The most recent addresses that are kept of each port's plaintext callers."""
 ANY_PORT: Final = 0
 OTHER_CALLERS: Final = "other"
 SELF: Final = "self"
@@ -15,6 +17,14 @@ class Results:
         self.ok = 0
         self.failed = 0
         self.denied = 0
+
+
+class Source:
+    """When the latest request or connection of one address began, on the data path's clock."""
+
+    def __init__(self) -> None:
+        self.called_at = 0.0
+        self.is_listed = True
 
 
 class CallerCounters:
@@ -30,11 +40,30 @@ class CallerCounters:
         """Requests in flight, and relayed connections."""
         self.seen_at = 0.0
         """When the latest request or connection that was not denied ended, on the data path's clock. 0 before the first."""
+        self.denied_at = 0.0
+        self.sources: dict[str, Source] = {}
+        """By address, for callers without mTLS."""
+
+    def source(self, address: str) -> Source:
+        known = self.sources.get(address)
+        if known is not None:
+            return known
+        if len(self.sources) >= SOURCES_MAX:
+            _, oldest = min([(source.called_at, name) for name, source in self.sources.items()])
+            self.sources.pop(oldest).is_listed = False
+        created = Source()
+        self.sources[address] = created
+        return created
+
+    def deny_connection(self, now: float) -> None:
+        self.connections.denied += 1
+        self.denied_at = now
 
     def end_request(self, now: float, is_failed: bool, is_denied: bool) -> None:
         self.open -= 1
         if is_denied:
             self.requests.denied += 1
+            self.denied_at = now
             return
         self.seen_at = now
         if is_failed:

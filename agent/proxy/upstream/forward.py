@@ -33,6 +33,7 @@ REFUSALS_MAX: Final = 2
 REFUSABLE_BYTES_MAX: Final = 4_194_304 + 5
 REFUSABLE_S: Final = 2.0
 """For that purpose a body over `retries.body_bytes_max`, up to gRPC's default message size, is kept this long."""
+_DENIED: Final = flags.DENIED.encode()
 
 
 class Forward(AttemptOwner):
@@ -503,6 +504,8 @@ class Forward(AttemptOwner):
             attempt.retry_after_s = self.path.retry_after_s(head)
         elif status >= 400:
             attempt.is_rejection = True
+        if (status == 403 or self.head.grpc) and head.get(b"x-pilotfish-reason") == _DENIED:
+            self.policy.counters.denied += 1
         if self.path.plugins.upstream_hooks:
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, attempt.code, latency, attempt.number)
         retriable = (status >= 409 and self.policy.retries_status(status)) or self._retries_call(attempt)

@@ -39,7 +39,7 @@ def shell():
 def test_try_it(shell):
     follow(shell, "Try it")
     assert cluster.restart_counts() == {}
-    run(f"helm --namespace pilotfish uninstall pilotfish && kubectl delete namespace pilotfish {TIMEOUT}")
+    run(f"helm --namespace pilotfish uninstall pilotfish --no-hooks && kubectl delete namespace pilotfish {TIMEOUT}")
 
 
 def test_install_a_region(shell):

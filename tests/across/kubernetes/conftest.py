@@ -29,6 +29,6 @@ def install(cluster, node):
 
     yield install
     cluster.kubectl("delete deployments,statefulsets --all --all-namespaces")
-    cluster.helm("uninstall pilotfish")
+    cluster.helm("uninstall pilotfish --no-hooks")
     cluster.wait(lambda: not node.pods("pilotfish", ""), "the release's pods to end")
     cluster.kubectl("-n pilotfish delete secret pilotfish-identity-ca --ignore-not-found")

@@ -13,7 +13,9 @@ from tests.harness.command import pilotfish
 def callers(cluster, monkeypatch):
     monkeypatch.setenv("PATH", str(PROGRAMS), prepend=":")
     monkeypatch.setenv("HOME", str(cluster.folder))
-    return lambda *options: pilotfish("callers", "--kubeconfig", str(cluster.folder / "admin.conf"), "--interval=0s", *options)
+    return lambda *options: pilotfish(
+        "callers", "--kubeconfig", str(cluster.folder / "admin.conf"), "--interval=0s", "--since=0s", *options
+    )
 
 
 def test_a_caller_without_a_sidecar_keeps_a_namespace_permissive(cluster, node, install, callers):
@@ -33,7 +35,7 @@ def test_a_caller_without_a_sidecar_keeps_a_namespace_permissive(cluster, node, 
     assert callers("--strict", "--allow-callers=/ns/called/sa/web").returncode == 0
 
     call(legacy, "get", "http://api.called/")
-    done = callers("--strict")
+    done = callers("--strict", "--since=1h")
     assert done.returncode == 1 and "Refused: anonymous at api:8080" in done.stdout, done.stdout + done.stderr
     print(done.stdout)
 

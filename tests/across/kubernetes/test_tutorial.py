@@ -30,7 +30,7 @@ def regions(cluster, node, tmp_path_factory):
         second.start()
         with Node(second) as second_node, exec_server(cluster, node), exec_server(second, second_node):
             yield {"eu": (cluster, node), "us": (second, second_node)}
-    cluster.helm("uninstall pilotfish --ignore-not-found")
+    cluster.helm("uninstall pilotfish --no-hooks --ignore-not-found")
     cluster.kubectl("delete namespaces tavern pilotfish --ignore-not-found")
 
 

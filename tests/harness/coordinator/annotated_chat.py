@@ -31,6 +31,7 @@ class AnnotatedChat(ChatFleet):
         super().__init__(heads)
         self._authority = Authority() if has_mtls else None
         self._folder = folder
+        self.ports = [{"port": 80, "targetPort": 15006}]
 
     def _start(self):
         self.thread = LoopThread()
@@ -57,7 +58,7 @@ class AnnotatedChat(ChatFleet):
     def annotate(self, service, **annotations):
         """Replace the Service's annotations."""
         metadata = {"annotations": {f"pilotfish.io/{name.replace('_', '-')}": text for name, text in annotations.items()}}
-        spec = {"clusterIPs": [self._cluster_ips[service]], "ports": [{"port": 80, "targetPort": 15006}], "selector": {"app": service}}
+        spec = {"clusterIPs": [self._cluster_ips[service]], "ports": self.ports, "selector": {"app": service}}
         self.api.put("services", service, metadata, spec=spec)
 
     def add(self, name, service="chat", reaches_discovery=True, application=None):

@@ -78,7 +78,8 @@ class RolloutRoutes:
             declared = declared_plan(self._part.context.fleet.agents.values(), service)
             if declared is not None and declared.to != plan.to:
                 raise ApiError(409, "conflict", f"{_source(service)} overrides this command: it names {declared.to}", NO)
-            rollout = await self._part.start(service, declared or plan, caller(request).name, is_declared=declared is not None)
+            start = self._part.start if declared is None else self._part.start_again
+            rollout = await start(service, declared or plan, caller(request).name)
         return web.json_response(self._describe(rollout))
 
     @Route(

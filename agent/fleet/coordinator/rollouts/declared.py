@@ -13,19 +13,23 @@ ACTOR: Final = "annotation"
 SOURCE: Final = "the annotation pilotfish.io/canary on {}"
 
 
-def declared_plans(agents: Iterable[AgentRecord]) -> dict[str, tuple[str, RolloutPlan | None]]:
-    """Map each Service whose annotations are known and valid to the name that callers use, and its plan if it has a canary."""
-    found: dict[str, tuple[str, RolloutPlan | None]] = {}
+def declared_plans(agents: Iterable[AgentRecord]) -> dict[str, dict[str, RolloutPlan]]:
+    """For each Service whose annotations are known and valid, its plans by the name that callers use for each port, the main one first."""
+    found: dict[str, dict[str, RolloutPlan]] = {}
     for service, declared in latest_declarations(agents).items():
-        called_as = f"{service}:{declared.port}"
         if declared.canary == "":
-            found[service] = called_as, None
+            found[service] = {}
         elif declared.canary is not None:
+            host = declared.canary.rpartition(":")[0]
+            versions = {declared.port: declared.canary, **{port: f"{host}:{to}" for port, to in declared.other_ports.items()}}
             with suppress(ValueError):  # from a newer injector
-                found[service] = called_as, rollout_plan(declared.canary, declared.canary_policy)
+                found[service] = {f"{service}:{port}": rollout_plan(to, declared.canary_policy) for port, to in versions.items()}
     return found
 
 
 def declared_plan(agents: Iterable[AgentRecord], called_as: str) -> RolloutPlan | None:
-    name, plan = declared_plans(agents).get(called_as.partition(":")[0], ("", None))
-    return plan if name == called_as else None
+    return declared_plans(agents).get(service_of(called_as), {}).get(called_as)
+
+
+def service_of(called_as: str) -> str:
+    return called_as.partition(":")[0]

@@ -16,7 +16,7 @@ from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import AgentRecord, AgentState
 from agent.fleet.coordinator.rollouts.analysis import CanaryAnalysis, blocking_reason
 from agent.fleet.coordinator.rollouts.core.steps import Move, RolloutPlan, StepObservation, judge, problems
-from agent.fleet.coordinator.rollouts.declared import ACTOR, declared_plans
+from agent.fleet.coordinator.rollouts.declared import ACTOR, declared_plans, service_of
 from agent.fleet.coordinator.rollouts.model import HISTORY_MAX, ROLLOUTS, Phase, Restart, RestartPlan, Rollout, RolloutEvent
 from agent.fleet.coordinator.rollouts.recovery import REASON, forgotten_shifts, is_volatile, recovered, shift_of
 from agent.fleet.coordinator.rollouts.restarts import Watch, advance, chosen
@@ -306,17 +306,40 @@ class RolloutsPart(Part):
     # -- annotations
 
     async def _follow_annotations(self) -> None:
-        """An annotation starts one rollout. After a rollback or an end, only a new annotation or a command starts another."""
+        """An annotation starts one rollout for each port. After a rollback or an end, only a new annotation or a command starts others."""
         plans = declared_plans(self.context.fleet.agents.values())
         for rollout in list(self.rollouts.values()):
-            service = rollout.service.partition(":")[0]
-            if service in plans:
-                name, plan = plans[service]
-                await self._retire_if_outdated(rollout, plan if name == rollout.service else None)
-        for name, plan in plans.values():
-            if plan is not None:
+            if (ports := plans.get(service_of(rollout.service))) is not None:
+                await self._retire_if_outdated(rollout, ports.get(rollout.service))
+        for service, ports in plans.items():
+            if ports and not await self._roll_back_together(service):
+                await self._apply_annotations(ports)
+
+    def _declared_ports(self, service: str) -> list[Rollout]:
+        return [rollout for name, rollout in self.rollouts.items() if rollout.is_declared and service_of(name) == service]
+
+    async def _roll_back_together(self, service: str) -> bool:
+        """A version that is worse on one port leaves them all. Returns whether it has been rolled back."""
+        rollouts = self._declared_ports(service)
+        failed = next((rollout for rollout in rollouts if rollout.phase == "back"), None)
+        for rollout in rollouts:
+            if failed is not None and rollout.is_in_use:
+                await self.change(rollout, "back", 0.0, "back", f"{failed.service} has been rolled back", COORDINATOR)
+        return failed is not None
+
+    async def _apply_annotations(self, ports: dict[str, RolloutPlan]) -> None:
+        """A further port gets its rollout once it has a caller, since one without requests, such as for metrics, could never be judged."""
+        for index, (name, plan) in enumerate(ports.items()):
+            if index == 0 or name in self.rollouts or any(name in one.report.services for one in self.context.fleet.agents.values()):
                 with suppress(ApiError):  # at the limit of rollouts
                     await self._apply_annotation(name, plan)
+
+    async def start_again(self, name: str, plan: RolloutPlan, actor: str) -> Rollout:
+        """Start a declared rollout by command, and let the Service's other ports follow. Raises ApiError."""
+        for other in self._declared_ports(service_of(name)):
+            if other.phase == "back" and other.service != name:
+                await self.change(replace(other, is_declared=False), "back", 0.0, "ended", f"{name} starts again", actor)
+        return await self.start(name, plan, actor, is_declared=True)
 
     async def _retire_if_outdated(self, rollout: Rollout, plan: RolloutPlan | None) -> None:
         is_replaced = plan is not None and plan.to != rollout.plan.to and (rollout.is_declared or rollout.is_in_use)

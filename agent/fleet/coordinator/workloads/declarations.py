@@ -14,6 +14,11 @@ def latest_declarations(agents: Iterable[AgentRecord]) -> dict[str, Declaration]
             continue
         for service, declaration in record.report.declarations.items():
             is_own = service.partition(".")[2] == record.report.replica.namespace
-            if is_own and (service not in found or declaration.revision > found[service].revision):
+            if is_own and (service not in found or _recency(declaration) > _recency(found[service])):
                 found[service] = declaration
     return found
+
+
+def _recency(declaration: Declaration) -> tuple[int, int]:
+    """An agent of 0.9 relays the same revision without its further ports."""
+    return declaration.revision, len(declaration.other_ports)

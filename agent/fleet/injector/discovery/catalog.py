@@ -80,9 +80,16 @@ class Catalog:
         declared = self.declared.newest(service.key)
         if declared is None:
             return []
-        if declared.declaration.canary and self._declaration(declared).canary is None:
+        if not declared.declaration.canary:
+            return declared.problems
+        canary = self.services.newest((service.metadata.namespace, declared.canary))
+        if canary is None:
             return [*declared.problems, f"annotation {CANARY}: found no Service {declared.canary}; nothing changes until it exists"]
-        return declared.problems
+        moved = _canary_ports(service, canary, is_sharded=declared.shards is not None)
+        ports = [port for port in service.spec.ports if port.protocol == "TCP" and port.port not in moved]
+        lacking = [port.port for port in ports if port.carries_requests and not _counterpart(port, canary)]
+        causes = [f"Service {declared.canary} has no port {number}, so that port is neither moved nor judged" for number in lacking]
+        return [*declared.problems, *(f"annotation {CANARY}: {cause}" for cause in causes)]
 
     def is_discoverable(self, service: Service) -> bool:
         declared = self.declared.newest(service.key)
@@ -155,7 +162,12 @@ class Catalog:
         if not declaration.canary:
             return declaration
         canary = self.services.newest((declared.metadata.namespace, declaration.canary))
-        return replace(declaration, canary=f"{canary.qualified_name}:{_matching_port(canary, declaration.port)}" if canary else None)
+        stable = self.services.newest(declared.key)
+        if canary is None or stable is None:
+            return replace(declaration, canary=None)
+        ports = _canary_ports(stable, canary, is_sharded=declared.shards is not None)
+        port = declaration.port if declaration.port in ports else next(iter(ports))
+        return replace(declaration, port=port, canary=f"{canary.qualified_name}:{ports.pop(port)}", other_ports=ports)
 
     def _external_identity(self, host: str, number: int) -> str:
         """The identity behind a load balancer's address, an external IP or a node port."""
@@ -253,6 +265,24 @@ def _declared_terms(declared: Declared) -> list[Term]:
     if declared.shards is not None or declared.are_shards_unknown:
         terms.append(f"sharded {namespace}")
     return terms
+
+
+def _canary_ports(stable: Service, canary: Service, *, is_sharded: bool) -> dict[int, int]:
+    """The canary's port for each that a rollout shifts. Those that lead to a sharded application move with its main port's slices."""
+    main = stable.main_port
+    shifted = [port for port in stable.spec.ports if port.carries_requests]
+    if is_sharded:
+        targets = [port.target_port or port.port for port in stable.spec.ports if port.port == main]
+        shifted = [port for port in shifted if not port.targets_agent and (port.target_port or port.port) not in targets]
+    ports = {port.port: number for port in shifted if (number := _counterpart(port, canary))}
+    return {**ports, main: _matching_port(canary, main)} if is_sharded or not ports else ports
+
+
+def _counterpart(port: Port, canary: Service) -> int:
+    """The canary's port with the same number, or else the same name, or else 0."""
+    candidates = [one for one in canary.spec.ports if one.protocol == "TCP"]
+    same = [one for one in candidates if one.port == port.port] or [one for one in candidates if one.name == port.name != ""]
+    return same[0].port if same else 0
 
 
 def _matching_port(canary: Service, number: int) -> int:

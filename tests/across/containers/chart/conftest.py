@@ -28,7 +28,7 @@ def install(request):
     cluster.save_logs(request.module.__name__.rpartition(".")[2])
     restarted = cluster.restart_counts()
     for release in helm("list --short").split():
-        helm(f"uninstall {release}")
+        helm(f"uninstall {release} --no-hooks")
     namespaces = [name for name in kubectl("get namespaces --output name").split() if not name.startswith("namespace/kube-")]
     namespaces.remove("namespace/default")
     kubectl("delete deployments,replicasets,statefulsets --all --all-namespaces")

@@ -211,3 +211,26 @@ def test_a_former_owner_serves_no_room_from_its_cache(chat, application):
         wait_until(lambda pod=pod: {room: get(pod, room).text for room in ROOMS} == owners, "the owners to answer")
         assert not any("cache-status" in get(pod, room).headers for room in ROOMS)
         assert [event["event"] for event in pod.events].count("application.cache ignored") == 1
+
+
+def test_a_canary_is_judged_on_each_port_and_rolled_back_on_all(head, chat):
+    def rollouts():
+        return {one["service"].rpartition(":")[2]: (one["phase"], one["share"]) for one in chat.call("GET", "/v1/rollouts")}
+
+    chat.ports = [{"port": 9090, "targetPort": 15006}, *chat.ports, {"port": 9100, "targetPort": 15006}]
+    chat.annotate("chat-canary")
+    chat.annotate("chat")
+    chat.add("old")
+    chat.add("new", "chat-canary")
+    chat.annotate("chat", **CANARY)
+
+    def versions(port):
+        return {chat.http.post(f"http://chat:{port}/rooms/tavern", content="hello").text for _ in range(20)}
+
+    wait_until(lambda: versions(9090) == versions(80) == {"old", "new"}, "both ports to move")
+    assert rollouts() == {"9090": ("running", 0.5), "80": ("running", 0.5)}
+    assert command(head, "rollout", "rollback", "chat.shop:80").returncode == 0
+    wait_until(lambda: versions(9090) == versions(80) == {"old"}, "both ports to return")
+    assert rollouts() == {"9090": ("back", 0.0), "80": ("back", 0.0)}
+    assert command(head, "rollout", "start", "chat.shop:80", "chat-canary.shop:80").returncode == 0
+    wait_until(lambda: versions(9090) == versions(80) == {"old", "new"}, "both ports to move again")

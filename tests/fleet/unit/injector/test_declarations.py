@@ -184,3 +184,20 @@ def test_a_pod_that_does_not_exist_yet_gets_the_shards_of_the_services_that_will
 
     assert (shards("chat"), shards("chat-canary")) == ([("chat.shop", "")], [("chat.shop", "chat-canary.shop")])
     assert shards("web") == shards("chat", "test") == []
+
+
+@pytest.mark.parametrize(
+    ("canary_ports", "moved", "problems"),
+    [
+        ([{"port": 80}, {"port": 9090}], {9090: 9090, 80: 80}, 0),
+        ([{"port": 8080, "name": "http"}, {"port": 9090}], {9090: 9090, 80: 8080}, 0),
+        ([{"port": 80}], {80: 80}, 1),
+    ],
+)
+def test_a_canary_takes_each_port_that_it_has(canary_ports, moved, problems):
+    cluster = Cluster({})
+    cluster.catalog.update_service(service("chat-canary", {}), service("chat-canary", {}, canary_ports))
+    cluster.annotate({"canary": "chat-canary"}, [{"port": 9090, "name": "admin"}, {"port": 80, "name": "http"}])
+    declaration = cluster.memberships("old")[0].declaration
+    assert {declaration.port: int(declaration.canary.rpartition(":")[2]), **declaration.other_ports} == moved
+    assert ["has no port 9090" in problem for problem in cluster.catalog.problems(cluster.chat)] == [True] * problems
