@@ -65,6 +65,7 @@ class MarkerPath:
     DELETING: Final = ("", "deleting")
     CHAT_DELETED_BRANCHES: Final = ("", "deleted branches")
     CHAT_DELETED_MESSAGES: Final = ("", "deleted messages")
+    CHAT_SUMMARIZED: Final = ("", "summarized")
     ERASED_FIELDS: Final = ("", "erased fields")
     MOVED_ENTRIES: Final = ("", "moved")
     ROOM_ERASED: Final = ("yjs_erased",)
@@ -86,6 +87,7 @@ class IndexName:
     MESSAGE_EMBEDDINGS: Final = "embedded messages"
     MESSAGE_MANIFEST: Final = "messages"
     MESSAGE_POSTINGS: Final = "postings"
+    SUMMARIES: Final = "summaries"
 
 
 class FlagPrefix:

@@ -7,7 +7,7 @@ from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import EllipsisType
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, Unpack
 
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange, Message
@@ -18,6 +18,9 @@ from pilotfish.portal import current_caller
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
 from pilotfish.transport import json_body, segment
 from pilotfish.turns import Turn
+
+if TYPE_CHECKING:
+    from pilotfish.cards import Card
 
 COLLECTION: Final = "personas"
 HISTORY_PAGE: Final = 1000
@@ -39,6 +42,31 @@ class Memory:
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Memory":
         return cls(item["id"], item["content"], item["importance"], item["time"], item["user"], item["score"], item.get("metadata", {}))
+
+
+class PromptOptions(TypedDict, total=False):
+    """What `turn` and `context` can say about the prompt."""
+
+    name: str
+    """The user's display name."""
+    instructions: str
+    """They precede the character in the system message."""
+    card: "Card"
+    """Takes the place of the stored character."""
+    window_tokens: int
+    """The model's context size, instead of the character's."""
+    shared: bool
+    """Other users read the conversation, so the prompt has only that conversation and lore."""
+    speaker: str
+    """The persona that replies, if it is another than this one, which holds the conversation."""
+    reply_to: str
+    """The stored message to answer, instead of a new one."""
+
+
+def _prompt_fields(options: PromptOptions) -> dict[str, Any]:
+    card = options.get("card")
+    texts = card and {"name": card.name, "prompt": card.prompt, "lore": card.lore}
+    return {name: value for name, value in {**options, "card": texts}.items() if value}
 
 
 async def list_conversations(documents: Documents, path: str, query: dict[str, str]) -> AsyncIterator[Conversation]:
@@ -79,10 +107,10 @@ def _whose(user: str | None, all_users: bool) -> dict[str, str]:
     return query | {"all_users": "true"} if all_users else query
 
 
-def _character_owner(user: str | EllipsisType | None) -> str | None:
-    """None for the shared character. A missing ID must not publish a private character, or replace or delete the shared one."""
+def _owner(user: str | EllipsisType | None, shared: str = "character") -> str | None:
+    """None for the shared one. A missing ID must not publish what is private, or replace or delete what is shared."""
     if user is None:
-        raise InvalidRequest("user: found None, expected a user's ID; leave the argument out for the shared character", "bad_request")
+        raise InvalidRequest(f"user: found None, expected a user's ID; leave the argument out for the shared {shared}", "bad_request")
     return None if user is ... else user
 
 
@@ -126,12 +154,14 @@ class Persona:
         user: str | None = None,
         lore: bool = False,
         metadata: Mapping[str, Any] | None = None,
+        time: float | None = None,
     ) -> str:
-        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+        """Store or replace a memory, and return its ID. `importance` is 0 to 1, and 1 pins it. Erasing `user` removes the memory.
 
         It needs `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
+        `time` is when it was learned, in Unix seconds.
         """
-        body = _given(content=content, id=id, importance=importance, embedding=_floats(embedding), user=user, metadata=metadata)
+        body = _given(content=content, id=id, importance=importance, embedding=_floats(embedding), user=user, metadata=metadata, time=time)
         return str((await self._request("POST", "memories", body, **_given(lore="true" if lore else None)))["id"])
 
     async def forget(self, id: str) -> None:
@@ -172,19 +202,17 @@ class Persona:
         conversation: str = "",
         remember: Literal["story", "all", "chat"] | None = None,
         time_zone: str = "",
+        prompt: bool = True,
+        **options: Unpack[PromptOptions],
     ) -> Context:
-        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
+        """The prompt that `turn` would give for the user's message `query`, and about `size` bytes of each kind of quote.
 
-        A character that remembers only the current chat needs that `conversation`.
+        It stores nothing. The latest turns come from `conversation`. With `prompt=False`, the result has only the quotes.
         `remember` overrides the character's setting. `time_zone` is the user's, such as `Europe/Berlin`, for questions about a day.
         """
-        response = await self._request(
-            "POST",
-            "context",
-            _given(user=user, query=query, bytes=size, story=story or None, conversation=conversation or None, remember=remember),
-            **_given(time_zone=time_zone or None),
-        )
-        return Context.of(response)
+        body = _given(user=user, query=query, bytes=size, story=story or None, conversation=conversation or None, remember=remember)
+        parameters = _given(time_zone=time_zone or None, prompt="true" if prompt else None)
+        return Context.of(await self._request("POST", "context", body | _prompt_fields(options), **parameters))
 
     async def set_character(
         self,
@@ -195,6 +223,8 @@ class Persona:
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        window_tokens: int = 0,
+        summarize: bool = False,
         started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
@@ -203,7 +233,8 @@ class Persona:
         The other options are those of `completions.personas`.
         """
         body = _given(card=base64.b64encode(card).decode(), prompt=prompt, model=model, remember=remember, make_room=make_room)
-        await self._character("PUT", _character_owner(user), body, started_at or self._started_at)
+        body |= _given(window_tokens=window_tokens or None, summarize=summarize or None)
+        await self._character("PUT", _owner(user), body, started_at or self._started_at)
 
     async def character(self, *, user: str | None = None) -> dict[str, Any] | None:
         """What `set_character` has stored, with the texts of its card."""
@@ -211,7 +242,7 @@ class Persona:
 
     async def delete_character(self, *, user: str | EllipsisType = ...) -> None:
         """Its chats and memories stay."""
-        await self._character("DELETE", _character_owner(user))
+        await self._character("DELETE", _owner(user))
 
     async def _character(self, method: str, user: str | None, body: object = None, started: float | None = None) -> dict[str, Any] | None:
         """The route takes no consistency level or session."""
@@ -219,12 +250,16 @@ class Persona:
         character: dict[str, Any] | None = response["character"]
         return character
 
-    async def feel(self, changes: Mapping[str, float]) -> None:
-        """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up."""
-        await self._request("POST", "emotions", {"changes": dict(changes)})
+    async def feel(self, changes: Mapping[str, float], *, user: str | EllipsisType = ..., half_life_s: float | None = None) -> None:
+        """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up.
 
-    async def emotions(self) -> dict[str, float]:
-        return dict((await self._request("GET", "emotions"))["emotions"])
+        With `user`, the mood is only in that user's prompts, and otherwise in everyone's. With `half_life_s`, the changes fade.
+        """
+        await self._request("POST", "emotions", _given(changes=changes, user=_owner(user, "mood"), half_life_s=half_life_s))
+
+    async def emotions(self, *, user: str | None = None) -> dict[str, float]:
+        """The shared emotions, or those towards one user."""
+        return dict((await self._request("GET", "emotions", **_given(user=user)))["emotions"])
 
     async def relate(self, user: str, changes: Mapping[str, float]) -> None:
         """Add to aspects of the relationship with a user, such as trust. They merge like emotions."""
@@ -290,7 +325,7 @@ class Persona:
     def turn(
         self,
         user: str,
-        question: str,
+        question: str | None = None,
         *,
         conversation: str = "",
         story: str = "",
@@ -298,14 +333,20 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
         time_zone: str = "",
+        regenerate: bool | str = False,
+        id: str | None = None,
+        prompt: bool = True,
+        **options: Unpack[PromptOptions],
     ) -> Turn:
-        """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `async with`.
+        """Store the user's message, assemble the prompt, and open the persona's reply, all in one request. Use it with `async with`.
 
-        `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
-        `time_zone` is the user's, as for `context`.
+        `conversation` starts with `USER/`, and defaults to a new one in `story`. Without `question`, the reply follows its last message.
+        `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last
+        exchange. `id` and `metadata` are the reply's. The other options are those of `context`.
         """
-        query = _given(time_zone=time_zone or None)
-        body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata)
+        query = _given(time_zone=time_zone or None, prompt="true" if prompt else None)
+        body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata, id=id)
+        body |= _given(regenerate=regenerate or None) | _prompt_fields(options)
         return Turn(partial(self._request, "POST", "turns", body, **query), partial(self._writer, idle_timeout_s=idle_timeout_s))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:

@@ -73,6 +73,7 @@ class ReplyWriter:
         self._idle_timeout_s = idle_timeout_s
         self._written_at = 0.0
         self._run = 0
+        self._started: Page = {}
         self._parts_length = 0
         self._acknowledged_text = 0
         self._acknowledged_parts = 0
@@ -87,7 +88,7 @@ class ReplyWriter:
         self._error: SidecarError | None = None
 
     async def __aenter__(self) -> Self:
-        started = await self._start()
+        started = self._started = await self._start()
         self.id = started["id"]
         self.alternative = started.get("alternative") or self.id
         self.text = started.get("content", "")
@@ -186,6 +187,8 @@ class ReplyWriter:
             if self._sender.cancelled():
                 with suppress(asyncio.CancelledError):
                     self._sender.result()  # releases its traceback, which refers back to this writer
+        if told := self._started.get("told"):
+            metadata = {**(self._started["metadata"] if metadata is None else metadata), "told": told}
         fields: Page = {name: dict(value) for name, value in (("payload", payload), ("metadata", metadata)) if value is not None}
         fields["end"] = end if self.status == STREAMING else "interrupted"
         try:

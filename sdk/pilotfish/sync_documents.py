@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import EllipsisType
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, Unpack
 
 from pilotfish import documents as async_documents
 from pilotfish import personas as async_personas
@@ -14,7 +14,7 @@ from pilotfish import turns as async_turns
 from pilotfish.context import Context
 from pilotfish.conversations import Conversation, ConversationChange, Message
 from pilotfish.documents import Erasure, Export, Level, Receipt, Snapshot
-from pilotfish.personas import Memory
+from pilotfish.personas import Memory, PromptOptions
 from pilotfish.portal import Portal
 from pilotfish.replies import IDLE_TIMEOUT_S
 from pilotfish.update import Update
@@ -240,13 +240,17 @@ class Persona:
         user: str | None = None,
         lore: bool = False,
         metadata: Mapping[str, Any] | None = None,
+        time: float | None = None,
     ) -> str:
-        """Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+        """Store or replace a memory, and return its ID. `importance` is 0 to 1, and 1 pins it. Erasing `user` removes the memory.
 
         It needs `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
+        `time` is when it was learned, in Unix seconds.
         """
         return self._portal.run(
-            self.asynchronous.remember(content, id=id, importance=importance, embedding=embedding, user=user, lore=lore, metadata=metadata)
+            self.asynchronous.remember(
+                content, id=id, importance=importance, embedding=embedding, user=user, lore=lore, metadata=metadata, time=time
+            )
         )
 
     def forget(self, id: str) -> None:
@@ -283,15 +287,25 @@ class Persona:
         conversation: str = "",
         remember: Literal["story", "all", "chat"] | None = None,
         time_zone: str = "",
+        prompt: bool = True,
+        **options: Unpack[PromptOptions],
     ) -> Context:
-        """What a prompt for the user's message `query` should quote, with about `size` bytes of each kind, from the chats of `story`.
+        """The prompt that `turn` would give for the user's message `query`, and about `size` bytes of each kind of quote.
 
-        A character that remembers only the current chat needs that `conversation`.
+        It stores nothing. The latest turns come from `conversation`. With `prompt=False`, the result has only the quotes.
         `remember` overrides the character's setting. `time_zone` is the user's, such as `Europe/Berlin`, for questions about a day.
         """
         return self._portal.run(
             self.asynchronous.context(
-                user, query, size=size, story=story, conversation=conversation, remember=remember, time_zone=time_zone
+                user,
+                query,
+                size=size,
+                story=story,
+                conversation=conversation,
+                remember=remember,
+                time_zone=time_zone,
+                prompt=prompt,
+                **options,
             )
         )
 
@@ -304,6 +318,8 @@ class Persona:
         model: str = "",
         remember: Literal["story", "all", "chat"] = "story",
         make_room: bool = False,
+        window_tokens: int = 0,
+        summarize: bool = False,
         started_at: float | None = None,
     ) -> None:
         """Serve this persona as a model, from the contents of a character card's file, a prompt, or both.
@@ -313,7 +329,15 @@ class Persona:
         """
         self._portal.run(
             self.asynchronous.set_character(
-                card=card, prompt=prompt, user=user, model=model, remember=remember, make_room=make_room, started_at=started_at
+                card=card,
+                prompt=prompt,
+                user=user,
+                model=model,
+                remember=remember,
+                make_room=make_room,
+                window_tokens=window_tokens,
+                summarize=summarize,
+                started_at=started_at,
             )
         )
 
@@ -325,12 +349,16 @@ class Persona:
         """Its chats and memories stay."""
         self._portal.run(self.asynchronous.delete_character(user=user))
 
-    def feel(self, changes: Mapping[str, float]) -> None:
-        """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up."""
-        self._portal.run(self.asynchronous.feel(changes))
+    def feel(self, changes: Mapping[str, float], *, user: str | EllipsisType = ..., half_life_s: float | None = None) -> None:
+        """Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up.
 
-    def emotions(self) -> dict[str, float]:
-        return self._portal.run(self.asynchronous.emotions())
+        With `user`, the mood is only in that user's prompts, and otherwise in everyone's. With `half_life_s`, the changes fade.
+        """
+        self._portal.run(self.asynchronous.feel(changes, user=user, half_life_s=half_life_s))
+
+    def emotions(self, *, user: str | None = None) -> dict[str, float]:
+        """The shared emotions, or those towards one user."""
+        return self._portal.run(self.asynchronous.emotions(user=user))
 
     def relate(self, user: str, changes: Mapping[str, float]) -> None:
         """Add to aspects of the relationship with a user, such as trust. They merge like emotions."""
@@ -417,7 +445,7 @@ class Persona:
     def turn(
         self,
         user: str,
-        question: str,
+        question: str | None = None,
         *,
         conversation: str = "",
         story: str = "",
@@ -425,11 +453,16 @@ class Persona:
         metadata: Mapping[str, Any] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
         time_zone: str = "",
+        regenerate: bool | str = False,
+        id: str | None = None,
+        prompt: bool = True,
+        **options: Unpack[PromptOptions],
     ) -> Turn:
-        """Store the user's message, find its `context`, and open the persona's reply, all in one request. Use it with `with`.
+        """Store the user's message, assemble the prompt, and open the persona's reply, all in one request. Use it with `with`.
 
-        `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
-        `time_zone` is the user's, as for `context`.
+        `conversation` starts with `USER/`, and defaults to a new one in `story`. Without `question`, the reply follows its last message.
+        `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last
+        exchange. `id` and `metadata` are the reply's. The other options are those of `context`.
         """
         return Turn(
             self._portal,
@@ -442,6 +475,10 @@ class Persona:
                 metadata=metadata,
                 idle_timeout_s=idle_timeout_s,
                 time_zone=time_zone,
+                regenerate=regenerate,
+                id=id,
+                prompt=prompt,
+                **options,
             ),
         )
 
@@ -654,6 +691,11 @@ class Turn:
     @property
     def shed(self) -> str:
         return self.asynchronous.shed
+
+    @property
+    def messages(self) -> list[Any]:
+        """The whole prompt, in OpenAI's chat format."""
+        return self.asynchronous.messages
 
     @property
     def reply(self) -> ReplyWriter:

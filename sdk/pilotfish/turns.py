@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from pilotfish.context import Context
 from pilotfish.replies import Page, ReplyWriter
@@ -20,7 +20,7 @@ class Turn:
     def __init__(self, begin: Callable[[], Awaitable[Page]], new_writer: WriterFactory) -> None:
         self.conversation: str = ""
         self.context: Context = Context([], [], [])
-        """What the prompt should quote."""
+        """The parts of the prompt."""
         self.dropped: list[str] = []
         """The IDs of the old messages that retention dropped for this turn."""
         self.shed: str = ""
@@ -28,6 +28,11 @@ class Turn:
         self._begin = begin
         self._new_writer = new_writer
         self._reply: ReplyWriter | None = None
+
+    @property
+    def messages(self) -> list[Any]:
+        """The whole prompt, in OpenAI's chat format."""
+        return self.context.messages
 
     @property
     def reply(self) -> ReplyWriter:
@@ -42,7 +47,8 @@ class Turn:
         self.context = Context.of(start["context"])
         self.dropped = start["dropped"]
         self.shed = start["shed"]
-        self._reply = self._new_writer(self.conversation, partial(_already_started, start["reply"]))
+        told = (start["context"].get("prompt") or {}).get("told")
+        self._reply = self._new_writer(self.conversation, partial(_already_started, {**start["reply"], "told": told}))
         await self._reply.__aenter__()
         return self
 

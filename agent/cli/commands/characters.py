@@ -25,6 +25,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     put.add_argument("--model", default="", help="the model to request (default: completions.model)")
     put.add_argument("--remember", choices=("story", "all", "chat"), default="story", help="which chats it recalls (default: story)")
     put.add_argument("--make-room", action="store_true", help="drop old turns from a full context to make room for recalled text")
+    put.add_argument(
+        "--window-tokens", type=int, default=0, metavar="N", help="the model's context size (default: completions.window_tokens)"
+    )
+    put.add_argument("--summarize", action="store_true", help="have the model summarize the turns that no longer fit the prompt")
     command("get", "print a character as JSON; exit 1 if there is none")
     command("delete", "delete a character, but not its chats and memories")
 
@@ -41,7 +45,8 @@ def _use(persona: Persona, args: argparse.Namespace) -> int:
     owner = ... if args.user is None else args.user
     if args.command == "set":
         card = b"" if args.card is None else args.card.read_bytes()
-        persona.set_character(card=card, prompt=args.prompt, user=owner, model=args.model, remember=args.remember, make_room=args.make_room)
+        options = {name: getattr(args, name) for name in ("prompt", "model", "remember", "make_room", "window_tokens", "summarize")}
+        persona.set_character(card=card, user=owner, **options)
         return 0
     character = persona.character(user=args.user)
     if character is None:

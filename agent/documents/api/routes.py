@@ -94,6 +94,10 @@ class ForwardedRequest(Struct, frozen=True, array_like=True):
         return cls(endpoint.handler, None, plan.name, plan.parameters, key, call.body, plan.timeout_s, conditions_of(call), plan.fails_fast)
 
 
+Forward = Callable[[bytes, dict[str, bytes]], Awaitable[Reply]]
+"""Has the owner handle a request, with this body and these further parameters."""
+Front = Callable[[Call, Forward], Awaitable[Reply]]
+"""The part of a route that runs on the agent that has received the request, before and after the owner's."""
 _REQUEST: Final = Operation("request", ForwardedRequest, Reply)
 
 
@@ -114,6 +118,8 @@ class Routes:
         self._requests = requests
         self.handle_in_cell: Callable[[DocumentEndpoint, Call], Awaitable[Reply]] = self.run_handler
         """Cells replace it by a function that first takes the request to its cell."""
+        self.fronts: dict[str, Front] = {}
+        """By handler."""
         self.external = ExternalStores(forwarder, service)
         watchers = {handler: kind for extension in extensions for handler, kind in extension.watchers.items()}
         self.watches = Watches(streams, watchers, partial(self.call, "documents.get"))
@@ -206,7 +212,17 @@ class Routes:
             return await self.watches.serve(endpoint.handler, call, partial(self._dispatch, endpoint))
         if endpoint.handler.startswith("subjects.") and not call.plan.flag("persona"):
             return await self._dispatch_subject(endpoint, call)
+        if front := self.fronts.get(endpoint.handler):
+            return await front(call, partial(self._forward, endpoint, call))
         return await self._dispatch(endpoint, call)
+
+    async def _forward(self, endpoint: DocumentEndpoint, call: Call, body: bytes, parameters: dict[str, bytes]) -> Reply:
+        plan = call.plan
+        changed = BufferedCall(
+            CallPlan(plan.sender, plan.method, plan.route, plan.name, plan.parameters | parameters, plan.timeout_s, plan)
+        )
+        changed.body = body
+        return await self._dispatch(endpoint, changed)
 
     def _name_ignored(self, endpoint: DocumentEndpoint, plan: CallPlan) -> bytes:
         """The header that names unknown query parameters. They are not refused, because a client may be newer than this agent."""

@@ -67,7 +67,7 @@ class Editor:
         """An edit that would mix one of these with new data erases it first."""
         self.deletes_document = False
         self.is_kept = False
-        self._origin = origin
+        self.origin = origin
         self._sequence = sequence
         self._subject = subject
         self._owns_document = owns_document
@@ -158,7 +158,7 @@ class Editor:
     def increment(self, path: FieldPath, by: Amount, low: Amount | None = None, high: Amount | None = None) -> None:
         self._erase_due(path)
         field = self._field(path, Kind.COUNTER)
-        key = self._origin + self._subject
+        key = self.origin + self._subject
         shares = field.entries(Kind.COUNTER)
         own = field.entries(Kind.COUNTER, key)
         self.drop(own)
@@ -198,7 +198,7 @@ class Editor:
         kind = Kind.TEXT if isinstance(insert, str) else Kind.LIST
         updates = self._field(path, kind).entries(kind)
         # One Yjs client ID per replica and lifetime of the field: its clock restarts if the field is deleted and created again.
-        client = int.from_bytes(blake2b(f"{self._origin}.{self._since(updates)}".encode(), digest_size=4).digest())
+        client = int.from_bytes(blake2b(f"{self.origin}.{self._since(updates)}".encode(), digest_size=4).digest())
         content = insert if isinstance(insert, str) else [encode_value(item).decode() for item in insert]
         try:
             update = sequences.splice(updates, client, index, delete, content)
@@ -220,7 +220,7 @@ class Editor:
             self.drop(self.document.find_event(effect.path, effect.value.decode()))
         elif effect.kind == Kind.COUNTER:
             self._erase_due(effect.path)
-            key = self._origin + effect.subject
+            key = self.origin + effect.subject
             for own in field.entries(Kind.COUNTER, key):
                 if own.since <= effect.since:
                     self.drop([own])
@@ -305,7 +305,7 @@ class Editor:
         return self._add(Entry(self._next_id(), kind, path, key, value, self.stamp, self._since(base), subject))
 
     def _next_id(self) -> EntryId:
-        return self._origin, self._sequence, self._count
+        return self.origin, self._sequence, self._count
 
     def _add(self, entry: Entry) -> Entry:
         self._count += 1
@@ -342,7 +342,7 @@ class Editor:
             return False
         value = msgspec.json.decode(latest.value)
         if kind == Kind.COUNTER and type(value) in (int, float) and abs(value) <= 2**53:
-            self._insert(kind, path, self._origin + latest.subject, counters.starting_at(value), subject=latest.subject)
+            self._insert(kind, path, self.origin + latest.subject, counters.starting_at(value), subject=latest.subject)
         elif kind == Kind.SET and isinstance(value, list):
             for member in dict.fromkeys(owners.elements_of(latest, field)):
                 self._insert(kind, path, member.data.decode(), b"", subject=member.owner)

@@ -9,6 +9,7 @@ from agent.documents.api.endpoints import AFTER, API, CONSISTENCY, ID, LIMIT, PR
 from agent.documents.api.extension import Extension
 from agent.documents.api.requests import Layout, Requests, Response, envelope, path_name, wait_time, write_of
 from agent.documents.api.responses import DocumentWritten, Page, Served
+from agent.documents.api.routes import Forward, Reply
 from agent.documents.api.watches import Watcher
 from agent.documents.consistency.levels import Consistency, ReadResult, Requirement
 from agent.documents.consistency.registers import LevelUnavailable

@@ -5,18 +5,34 @@ from typing import TYPE_CHECKING
 
 from agent.features.api.spec import API
 from agent.features.chat.metrics import ADMISSION
+from agent.features.chat.spec import PIPELINE
 from agent.features.documents.spec import BROADCASTS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENT_ROUTES, DOCUMENT_SCANNER
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.roleplay.chat import endpoints
 from agent.roleplay.chat.characters import api as characters
+from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
+from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.pipeline.routes import PromptRoutes
+from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.replies import token_batches
 from agent.roleplay.chat.replies.token_feeds import TokenFeeds
 from agent.runtime.api.typed import TypedRoutes
+from pilotfish.cards import CardError
 
 if TYPE_CHECKING:
     from agent.roleplay.chat.embeddings.embedder import Embedder
     from agent.roleplay.chat.owner import ChatOwner
+
+
+def _load_characters(config: CompletionsConfig) -> dict[str, Character]:
+    characters = {}
+    for name in config.personas:
+        try:
+            characters[name] = load_character(config, name)
+        except (OSError, CardError) as error:
+            raise OSError(f"completions.personas.{name}.card: {error}") from None
+    return characters
 
 
 class ChatFeature(Feature):
@@ -28,6 +44,8 @@ class ChatFeature(Feature):
         agent = self.agent
         forwarder = agent.require(DOCUMENT_FORWARDER)
         routes = agent.require(DOCUMENT_ROUTES)
+        config = agent.settings.completions or CompletionsConfig()
+        catalog = Catalog(config, _load_characters(config), routes.call, agent.require(API).config.timeout)
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.roleplay.chat.owner import ChatOwner
 
@@ -39,6 +57,8 @@ class ChatFeature(Feature):
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
+        prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog)), agent.settings.chat.time_zone)
+        routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
 
     def _embedder(self) -> Embedder | None:
         config = self.agent.settings.chat.embeddings

@@ -4,11 +4,15 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
-from agent.framework.spec import FeatureSpec
+from agent.framework.spec import FeatureSpec, ServiceKey
 
 if TYPE_CHECKING:
     from agent.framework.config import Settings
     from agent.roleplay.chat.config import EmbeddingsConfig
+    from agent.roleplay.chat.pipeline.steps import Pipeline
+
+PIPELINE: ServiceKey[Pipeline] = ServiceKey("turn_pipeline")
+"""Published in `start`."""
 
 SPEC = FeatureSpec(
     name="chat",

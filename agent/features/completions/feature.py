@@ -4,34 +4,23 @@ import asyncio
 from functools import partial
 
 from agent.features.api.spec import API
+from agent.features.chat.spec import PIPELINE
 from agent.features.documents.spec import DOCUMENT_ROUTES
 from agent.framework.feature import Feature
 from agent.proxy.downstream.connection import ClientConnection
 from agent.proxy.listener_context import EGRESS
 from agent.proxy.telemetry import explain
 from agent.roleplay.browser.tokens import verify
-from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
 from agent.roleplay.chat.completions.api import CompletionsApi
 from agent.roleplay.chat.completions.model_call import ModelProxy
-from agent.roleplay.chat.completions.prompt import BYTES_PER_TOKEN
+from agent.roleplay.chat.completions.summarizer import Summarizer
 from agent.roleplay.chat.completions.turn import Turn
-from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.memory_page import endpoints as memory_endpoints
 from agent.roleplay.chat.memory_page.api import MemoryApi
 from agent.roleplay.chat.model_server import ModelServer
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.runtime.api.typed import TypedRoutes
 from agent.runtime.token_clock import TokenClock
-from pilotfish.cards import CardError
-
-
-def _load_characters(config: CompletionsConfig) -> dict[str, Character]:
-    characters = {}
-    for name in config.personas:
-        try:
-            characters[name] = load_character(config, name)
-        except (OSError, CardError) as error:
-            raise OSError(f"completions.personas.{name}.card: {error}") from None
-    return characters
 
 
 class CompletionsFeature(Feature):
@@ -39,16 +28,19 @@ class CompletionsFeature(Feature):
         agent = self.agent
         config = agent.settings.completions
         assert config is not None
-        characters = await asyncio.to_thread(_load_characters, config)
         rooms = agent.settings.rooms
         secrets = rooms.browser.secrets if rooms and rooms.browser else ()
         proxy = self._connect(config.upstream)
         verifier = partial(verify, secrets=secrets)
         routes = agent.require(DOCUMENT_ROUTES)
         server = agent.require(API)
-        catalog = Catalog(config, characters, routes.call, server.config.timeout)
-        self._api = CompletionsApi(server, routes.call, catalog, config, proxy, verifier, agent.log, agent.settings.chat.time_zone)
-        TypedRoutes(server, memory_endpoints.API, MemoryApi(routes.call, catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log)
+        pipeline = agent.require(PIPELINE)
+        self._summarizer = Summarizer(proxy.server, routes.call, server.config.timeout, agent.log)
+        pipeline.start_summary = self._summarizer.start
+        self._api = CompletionsApi(server, routes.call, pipeline, config, proxy, verifier, agent.log, agent.settings.chat.time_zone)
+        TypedRoutes(
+            server, memory_endpoints.API, MemoryApi(routes.call, pipeline.catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log
+        )
 
     def _connect(self, upstream: str) -> ModelProxy:
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
@@ -66,7 +58,7 @@ class CompletionsFeature(Feature):
         """The record names the quotes without their text, which operators need not see and an erasure could not remove."""
         record = explain.find(self.agent.path.recent, request_id, "")
         if record is not None:
-            record.note("chat", turn.conversation, turn.outcome(), " ".join(quote.source for quote in turn.quotes))
+            record.note("chat", turn.conversation, turn.outcome(), " ".join(quote.source for quote in turn.prompt.quotes))
 
     async def drain(self, deadline: float) -> None:
         if self._api.tasks:
@@ -77,3 +69,4 @@ class CompletionsFeature(Feature):
 
     async def stop(self) -> None:
         self._api.tasks.cancel()
+        self._summarizer.tasks.cancel()

@@ -9,15 +9,19 @@ class CompletionsPersona(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """A persona that clients can select as their model."""
 
     card: str = ""
-    """The path of a character card: JSON, PNG or CHARX. It gives the system prompt and lore of requests that have no system prompt."""
+    """The path of a character card: JSON, PNG or CHARX. It gives the system prompt and lore, unless a client sends its own character."""
     prompt: str = ""
-    """The system prompt of such requests. With `card`, it precedes the card's."""
+    """The system prompt. With `card`, it precedes the card's."""
     model: str = ""
     """Replaces `completions.model` for this persona."""
     remember: Literal["story", "all", "chat"] = "story"
     """Which of a user's chats it recalls: those of the same story, all of them, or only the current one. Chats without a story form one."""
     make_room: bool = False
-    """Once a chat fills the model's context, drop its oldest turns from the prompt to make room for what is recalled."""
+    """Once a client's own transcript fills the model's context, drop its oldest turns from the prompt to make room for what is recalled."""
+    window_tokens: Annotated[int, Meta(ge=0, le=10_000_000)] = 0
+    """Replaces `completions.window_tokens` for this persona."""
+    summarize: bool = False
+    """Have the model summarize, in the background, the stored turns that no longer fit the prompt."""
 
 
 class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -33,5 +37,7 @@ class CompletionsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """By name. A backend can add further characters while the agent runs."""
     context_tokens: Annotated[int, Meta(ge=0, le=32_000)] = 2000
     """The most that lore, memories and passages add to a prompt, at four bytes per token."""
+    window_tokens: Annotated[int, Meta(ge=0, le=10_000_000)] = 0
+    """The model's context size, which a chat's stored turns may fill. 0: they take about 4,000 tokens, or what the model accepts."""
     require_storage: bool = False
     """Respond with 429 and `Retry-After` when an overload or an outage keeps a turn from being stored. By default the model answers."""

@@ -10,6 +10,7 @@ from agent.documents.interface.routes import API as DOCUMENT_API
 from agent.roleplay.chat import responses, rules
 from agent.roleplay.chat.personas import model, routing
 from agent.roleplay.chat.personas.context_model import Context, ContextQuery
+from agent.roleplay.chat.personas.summary_model import SummaryStep, SummaryWork
 from agent.roleplay.chat.turns.model import TurnRequest, TurnStart
 from agent.runtime.api.declaration import Parameter, for_browsers, needs, required
 
@@ -20,6 +21,9 @@ ALTERNATIVE: Final = Parameter("alternative", "Delete only this alternative of t
 ALL_USERS: Final = Parameter("all_users", "List the data of every user, instead of one `user`")
 BEFORE: Final = Parameter("before", "Only messages before the one with this ID or position")
 CONVERSATION: Final = Parameter("conversation", "The conversation's ID", is_required=True)
+HISTORY: Final = Parameter("history", "Also return about this many bytes of the conversation's latest messages")
+SUMMARY: Final = Parameter("summary", "With `history`: also return the summary of the earlier ones")
+PROMPT: Final = Parameter("prompt", "Also return the whole prompt for the model")
 LORE: Final = Parameter("lore", "Store it as lore, which every user's prompt may quote, instead of for a `user`")
 OLDEST: Final = Parameter("oldest", "Start at the first message")
 OR_MESSAGE: Final = Parameter("or_message", "Delete the message if `alternative` is its only one")
@@ -84,10 +88,10 @@ _PERSONAS: Final = (
         "personas/{name}/context",
         "context.gather",
         summary="Find the lore, memories and passages for a user's prompt",
-        query=(*CONSISTENCY, TIME_ZONE),
+        query=(*CONSISTENCY, TIME_ZONE, PROMPT, HISTORY, SUMMARY),
         body=ContextQuery,
         response=Context,
-        access=rules.read_persona,
+        access=rules.read_with_speaker,
         is_query=True,
     ),
     _ByBody(
@@ -95,22 +99,33 @@ _PERSONAS: Final = (
         "personas/{name}/turns",
         "turns.begin",
         summary="Begin a turn: store a user's message, open the reply, and find the context for its prompt",
-        query=(*CONSISTENCY, TIME_ZONE),
+        query=(*CONSISTENCY, TIME_ZONE, PROMPT, HISTORY, SUMMARY),
         body=TurnRequest,
         response=TurnStart,
+        access=rules.write_with_speaker,
+    ),
+    _ByBody(
+        "POST",
+        "personas/{name}/summary",
+        "summaries.advance",
+        summary="Store the summary of a conversation's start, and get the next messages to add to it",
+        query=CONSISTENCY,
+        body=SummaryStep,
+        response=SummaryWork,
         access=rules.write_persona,
+        is_idempotent=True,
     ),
     _Endpoint(
         "GET",
         "personas/{name}/emotions",
         "personas.emotions",
-        summary="Read emotions",
-        query=CONSISTENCY,
+        summary="Read the shared emotions, or those towards one user",
+        query=(*CONSISTENCY, USER),
         response=responses.Emotions,
         access=rules.read_persona,
-        partition_by=routing.no_user,
+        partition_by=routing.user_in_query,
     ),
-    _Endpoint(
+    _ByBody(
         "POST",
         "personas/{name}/emotions",
         "personas.feel",
@@ -119,7 +134,6 @@ _PERSONAS: Final = (
         body=model.EmotionChange,
         response=DocumentWritten,
         access=rules.write_persona,
-        partition_by=routing.no_user,
     ),
     _Endpoint(
         "GET",

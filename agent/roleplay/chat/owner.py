@@ -13,6 +13,7 @@ from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.handlers.conversations import ConversationApi
 from agent.roleplay.chat.handlers.personas import PersonaApi
 from agent.roleplay.chat.handlers.replies import ReplyApi
+from agent.roleplay.chat.handlers.summaries import SummaryApi
 from agent.roleplay.chat.handlers.user_chats import UserChatApi
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories
@@ -64,16 +65,19 @@ class ChatOwner:
         self._replies = Replies(service, broadcasts, searches.chats.newest)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)
-        conversations = ConversationApi(requests, scanner, self._replies, searches.chats)
+        conversations = ConversationApi(requests, scanner, self._replies, searches)
         reaches = Reaches(completions, routes)
         service.change_listeners.append(reaches.on_commit)
         context = ContextApi(requests, searches, recall, reaches.find, StoryNames(service).lookalikes)
+        summaries = SummaryApi(requests, conversations)
+        turns = TurnApi(requests, conversations, self._replies, context, summaries, self.admission, routes, reaches.find)
         self.handlers: dict[str, object] = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
-            "context": context,
+            "context": turns,
             "conversations": conversations,
             "replies": ReplyApi(requests, self._replies),
-            "turns": TurnApi(requests, conversations, self._replies, context, self.admission, routes, reaches.find),
+            "turns": turns,
+            "summaries": summaries,
             "chats": UserChatApi(requests, scanner, searches),
         }
         """The objects that `endpoints` names."""

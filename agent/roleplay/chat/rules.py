@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
@@ -20,6 +21,29 @@ def read_persona(call: Call) -> Iterator[RequiredGrant]:
 
 def write_persona(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("documents", "write", b"personas/%b/" % call.plan.name)
+
+
+class _Spoken(msgspec.Struct):
+    speaker: str = ""
+
+
+_SPOKEN: Final = msgspec.json.Decoder(_Spoken)
+
+
+def _read_speaker(call: Call) -> Iterator[RequiredGrant]:
+    """The prompt has the card, the lore and the memories of the persona that replies."""
+    if speaker := call.read_body(_SPOKEN).speaker:
+        yield RequiredGrant("documents", "read", f"personas/{speaker}/".encode())
+
+
+def read_with_speaker(call: Call) -> Iterator[RequiredGrant]:
+    yield from read_persona(call)
+    yield from _read_speaker(call)
+
+
+def write_with_speaker(call: Call) -> Iterator[RequiredGrant]:
+    yield from write_persona(call)
+    yield from _read_speaker(call)
 
 
 # -- browser rules: conversations

@@ -45,12 +45,12 @@ def pages(delay_s: float, cache_control: str) -> web.Application:
     return app
 
 
-def _prompt(message: str) -> Prompt:
-    """Read the message's last line, which is a whole prompt from `tavern`, or a chat client's text."""
-    line = message.rpartition("\n")[2]
-    if line.startswith("{"):
-        return Prompt(**json.loads(line))
-    return Prompt("traveller", [{"role": "user", "content": line}], memories=[], attempt=0)
+def _prompt(messages: list[dict[str, Any]]) -> Prompt:
+    """The last message has the details from `tavern`, or a chat client's text."""
+    *earlier, last = messages
+    if last["content"].startswith("{"):
+        return Prompt(messages=earlier, **json.loads(last["content"]))
+    return Prompt("traveller", [*earlier, {**last, "role": "user"}], attempt=0)
 
 
 def model_server(first_token_s: float) -> web.Application:
@@ -58,7 +58,7 @@ def model_server(first_token_s: float) -> web.Application:
 
     async def complete(request: web.Request) -> web.StreamResponse:
         try:
-            prompt = _prompt((await request.json())["messages"][-1]["content"])
+            prompt = _prompt((await request.json())["messages"])
         except ValueError, LookupError, TypeError, AttributeError:
             raise web.HTTPBadRequest(text="this scripted model expects a last message with text") from None
         await _work(first_token_s)

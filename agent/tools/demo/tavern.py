@@ -5,7 +5,7 @@ import json
 import logging
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Final
 
 import aiohttp
@@ -21,11 +21,11 @@ TIMEOUT: Final = aiohttp.ClientTimeout(total=10)
 
 
 class RemoteScript(OpenAiModel):
-    """Calls the scripted model servers. They also need the player's name and the attempt, so the last message carries the prompt."""
+    """Calls the scripted model servers. They also need the player's name and the attempt, which a further message carries."""
 
     def reply(self, prompt: Prompt) -> AsyncGenerator[str]:
-        last = {"role": "user", "content": json.dumps(asdict(replace(prompt, turns=prompt.turns[-1:], instructions="", lore=[])))}
-        return super().reply(replace(prompt, turns=[*prompt.turns[:-1], last], memories=[], lore=[]))
+        details = {"role": "user", "content": json.dumps({"player": prompt.player, "attempt": prompt.attempt})}
+        return super().reply(replace(prompt, messages=[*prompt.messages, details]))
 
 
 async def call_service(request: web.Request) -> web.Response:

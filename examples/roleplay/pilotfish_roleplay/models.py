@@ -2,16 +2,16 @@
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncGenerator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import aiohttp
 
-from .words import is_only_a_question, topic_of, words_of
+from .words import is_statement, topic_of, words_of
 
-CHARACTER: Final = "You are the innkeeper of a fantasy tavern on a rainy night. Stay in character, and reply in one to three sentences."
 MODEL_URL: Final = "http://llm.test/v1"
 """The service `llm` in pilotfish.yaml."""
 REPLY_TOKENS_MAX: Final = 400
@@ -23,18 +23,16 @@ SCRIPT: Final = {
 BARRELS: Final = 900
 """Asked to count them, the script goes on for minutes, which leaves time to reload the page or to stop it."""
 SMALL_TALK: Final = ("Tell me more, {player}.", "Is that so, {player}? Sit down by the fire.")
+_QUOTED: Final = re.compile(r"^(?:User[^:]*|- \d{4}-\d\d-\d\d): (.*)", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class Prompt:
     player: str
-    turns: list[dict[str, str]]
-    """The conversation, as `role` and `content`. It ends with the player's message."""
-    memories: list[str]
+    messages: list[dict[str, Any]]
+    """From the agent, in OpenAI's format."""
     attempt: int
-    """How many replies that message already has."""
-    instructions: str = CHARACTER
-    lore: list[str] = field(default_factory=list)
+    """How many replies the player's message already has."""
 
 
 class Reasoning(str):
@@ -53,25 +51,33 @@ class Model(Protocol):
         """Yield the reply piece by piece. Raises ModelError."""
 
 
-def _recollection(question: str, prompt: Prompt) -> str:
-    """Quote the statement that has most of the question's topic."""
+def _sayings(prompt: Prompt) -> list[str]:
+    """What the player has said, as far as the prompt has it, oldest first. The last is the message to answer."""
+    texts = [str(message["content"]) for message in prompt.messages if message["role"] == "user"]
+    recalled, _, texts[-1] = texts[-1].rpartition("</recalled>\n\n")
+    return [*_QUOTED.findall(recalled), *(text.rpartition(f"{prompt.player}: ")[2] for text in texts)]
+
+
+def _recollection(question: str, earlier: list[str], player: str) -> str:
+    """Quote the latest statement that has most of the question's topic."""
     topic = topic_of(question)
-    statements = [text for text in prompt.memories if not is_only_a_question(text) and (not topic or topic & words_of(text))]
+    statements = [text for text in reversed(earlier) if is_statement(text) and (not topic or topic & words_of(text))]
     best = max(statements, key=lambda text: len(topic & words_of(text)), default="")
-    return f"I remember that you said: {best}" if best else f"You have not told me that, {prompt.player}."
+    return f"I remember that you said: {best}" if best else f"You have not told me that, {player}."
 
 
 class ScriptedModel:
     name = ""
 
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str]:
-        said = prompt.turns[-1]["content"].removeprefix(f"{prompt.player}: ").lower()
+        *earlier, last = _sayings(prompt)
+        said = last.lower()
         lines = next((lines for topic, lines in SCRIPT.items() if topic in said), SMALL_TALK)
         line = lines[prompt.attempt % len(lines)].format(player=prompt.player)
         if "barrels" in said:
             line = " ".join(f"That is barrel {number}, and the next one is just as full." for number in range(1, BARRELS + 1))
         elif "?" in said and ("remember" in said or "my " in said.rpartition(". ")[2]):
-            line = _recollection(said, prompt)
+            line = _recollection(said, earlier, prompt.player)
         for word in line.split(" "):
             await asyncio.sleep(0.02)
             yield f"{word} "
@@ -88,13 +94,7 @@ class OpenAiModel:
         self._headers = {"Authorization": f"Bearer {key}"} if (key := environ.get("ROLEPLAY_MODEL_KEY")) else {}
 
     async def reply(self, prompt: Prompt) -> AsyncGenerator[str]:
-        *earlier, last = prompt.turns
-        notes = [f"(You know: {entry})" for entry in prompt.lore]
-        if prompt.memories:
-            notes.append(f"(You remember that {prompt.player} said: {' / '.join(prompt.memories)})")
-        last = {**last, "content": "\n".join([*notes, last["content"]])}  # so that the earlier turns stay in the server's prompt cache
-        messages = [{"role": "system", "content": prompt.instructions}, *_alternating([*earlier, last])]
-        body = {"model": self.name, "messages": messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
+        body = {"model": self.name, "messages": prompt.messages, "max_tokens": REPLY_TOKENS_MAX, "stream": True}
         is_complete = False
         try:
             async with await self._post(body) as response:
@@ -139,14 +139,3 @@ class OpenAiModel:
 
 def _has_no_route(headers: Mapping[str, str]) -> bool:
     return headers.get("X-Pilotfish-Reason") == "NR"
-
-
-def _alternating(turns: list[dict[str, str]]) -> list[dict[str, str]]:
-    """Many chat templates refuse a conversation that starts with the assistant, or has one role twice in a row."""
-    merged: list[dict[str, str]] = []
-    for turn in turns:
-        if merged and merged[-1]["role"] == turn["role"]:
-            merged[-1] = {**turn, "content": f"{merged[-1]['content']}\n{turn['content']}"}
-        else:
-            merged.append(turn)
-    return merged if merged[0]["role"] == "user" else [{"role": "user", "content": "(The scene begins.)"}, *merged]

@@ -1,4 +1,4 @@
-"""Has a character answer a message: builds the prompt, calls the model, and streams its words into the conversation."""
+"""Has a character answer a message: takes a turn, calls the model with its prompt, and streams its words into the conversation."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -7,22 +7,20 @@ from typing import Final
 
 from pilotfish import AsyncSidecar, NotFound
 from pilotfish.conversations import Message
+from pilotfish.personas import PromptOptions
 from pilotfish.replies import ReplyWriter
 
 from .accounts import Account
 from .characters import BUILT_IN, Character
 from .models import Model, ModelError, Prompt, Reasoning
-from .words import is_only_a_question, words_of
 
 HOST: Final = "innkeeper"
 """The persona that holds the group chat."""
 COMMON_ROOM: Final = "common-room"
-CONTEXT_MESSAGES: Final = 20
-LORE_MESSAGES: Final = 4
-MEMORIES_RECALLED: Final = 4
 REACTIONS: Final = {"dragon": {"fear": 0.2}, "gold": {"joy": 0.2}, "song": {"joy": 0.3}}
+MOOD_HALF_LIFE_S: Final = 3600.0
 REPLY_SUFFIX: Final = ".reply"
-INSTRUCTIONS: Final = "You are {{char}}. Stay in character, and reply in a few sentences.\n\n"
+INSTRUCTIONS: Final = "Reply in a few sentences."
 GO_ON: Final = "(Go on from where you stopped.)"
 OnText = Callable[[str], Awaitable[None]] | None
 
@@ -49,6 +47,17 @@ async def _write(writer: ReplyWriter, pieces: AsyncGenerator[str], on_text: OnTe
                 await on_text(piece)
     if not writer.text.strip():
         raise ModelError("the reply is empty")
+
+
+async def _stream(writer: ReplyWriter, pieces: AsyncGenerator[str], on_text: OnText) -> None:
+    if writer.text[-1:].strip():
+        writer.write(" ")
+    writing = asyncio.create_task(_write(writer, pieces, on_text))
+    ended = asyncio.create_task(writer.wait_ended())
+    ended.add_done_callback(lambda _: writing.cancel())  # a stop also reaches a model that is silent
+    await asyncio.wait([writing])
+    if not writing.cancelled():
+        writing.result()
 
 
 class Replies:
@@ -92,7 +101,7 @@ class Replies:
         return await self._persona.message(self._conversation, _reply_id(question)) is not None
 
     async def remember(self, message_id: str, content: str) -> None:
-        """Only in the common room. Private chats have branches, so `_memories` quotes their messages instead of copies."""
+        """Only in the common room. Private chats have branches, so the agent quotes their messages instead of copies."""
         if self._is_group:
             importance = 0.9 if reactions_to(content) else 0.3
             await self._persona.remember(
@@ -100,64 +109,40 @@ class Replies:
             )
 
     async def react(self, content: str) -> None:
+        """The mood of the common room is everyone's. What a player says in private changes only the mood towards them."""
         if self._persona.name == HOST and (emotions := reactions_to(content)):
-            await self._persona.feel(emotions)
+            await self._persona.feel(emotions, user=... if self._is_group else self._account.id, half_life_s=MOOD_HALF_LIFE_S)
 
     async def answer(self, question: Message, model: Model, *, continues: bool = False, on_text: OnText = None) -> None:
         """A further reply to the same question becomes an alternative, unless it `continues` the first. Raises ModelError."""
-        reply_id = _reply_id(question)
+        user, reply_id = self._account.id, _reply_id(question)
         earlier = await self._persona.message(self._conversation, reply_id)
-        character = self._addressee(question)
-        prompt = await self._prompt(question, character, attempt=0 if earlier is None else len(earlier.alternatives) or 1)
+        options = self._options(question)
+        if earlier is not None and continues:
+            context = await self._persona.context(user, GO_ON, conversation=self._conversation, **options)
+            async with self._persona.continue_message(self._conversation, reply_id) as writer:
+                await _stream(writer, model.reply(Prompt(self._account.name, context.messages, 0)), on_text)
+            return
         if earlier is None:
-            writer = self._persona.stream_message(
-                self._conversation,
-                character.id,
-                id=reply_id,
-                reply_to=question.id,
-                reply_to_version=None if self._is_group else question.version,
-                user=self._account.id,
-                author_name=character.card.name,
-            )
-        elif continues:
-            prompt.turns.extend([self._turn(earlier, character), {"role": "user", "content": GO_ON}])
-            writer = self._persona.continue_message(self._conversation, reply_id)
+            options["reply_to"] = question.id
+            turn = self._persona.turn(user, conversation=self._conversation, id=reply_id, **options)
         else:
-            writer = self._persona.stream_message(self._conversation, earlier.author, alternative_to=reply_id, branch=not self._is_group)
-        async with writer:
-            if writer.text[-1:].strip():
-                writer.write(" ")
-            writing = asyncio.create_task(_write(writer, model.reply(prompt), on_text))
-            ended = asyncio.create_task(writer.wait_ended())
-            ended.add_done_callback(lambda _: writing.cancel())  # a stop also reaches a model that is silent
-            await asyncio.wait([writing])
-            if not writing.cancelled():
-                writing.result()
+            turn = self._persona.turn(user, conversation=self._conversation, regenerate=reply_id, **options)
+        async with turn:
+            attempt = 0 if earlier is None else len(earlier.alternatives) or 1
+            await _stream(turn.reply, model.reply(Prompt(self._account.name, turn.messages, attempt)), on_text)
+
+    def _options(self, question: Message) -> PromptOptions:
+        character = self._addressee(question)
+        return {
+            "name": self._account.name,
+            "instructions": INSTRUCTIONS,
+            "card": character.card,
+            "speaker": character.id,
+            "shared": self._is_group,
+        }
 
     def _addressee(self, question: Message) -> Character:
         """In the group chat, a character answers when the player names it."""
         named = (one for one in BUILT_IN.values() if one.card.name.lower() in question.content.lower())
         return next(named, self._character) if self._is_group else self._character
-
-    async def _prompt(self, question: Message, character: Character, attempt: int) -> Prompt:
-        player = self._account.name
-        recent = [*await self._persona.history(self._conversation, CONTEXT_MESSAGES - 1, before=question.id), question]
-        turns = [self._turn(message, character) for message in recent if message.content and not message.metadata.get("hidden")]
-        lore = character.card.lore_for("\n".join(message.content for message in recent[-LORE_MESSAGES:]), player)
-        memories = [] if self._is_group else await self._memories(question)  # others would read them in the group chat
-        instructions = character.card.fill(INSTRUCTIONS + character.card.prompt, player)
-        return Prompt(player, turns or [{"role": "user", "content": ""}], memories, attempt, instructions, lore)
-
-    def _turn(self, message: Message, character: Character) -> dict[str, str]:
-        if message.author in (character.id, character.card.name):
-            return {"role": "assistant", "content": message.content}
-        return {"role": "user", "content": f"{speaker(message)}: {message.content}" if self._is_group else message.content}
-
-    async def _memories(self, question: Message) -> list[str]:
-        """What the player has said in private before, unless it only repeats the question, and then what the character has overheard."""
-        context = await self._persona.context(self._account.id, question.content)
-        earlier = [one for one in context.passages if one.conversation != self._conversation or one.time < question.time]
-        asked = words_of(question.content)
-        said = [one.content for one in earlier if one.author == self._account.id and not words_of(one.content) <= asked]
-        said.sort(key=is_only_a_question)
-        return said[:MEMORIES_RECALLED] + [one.content for one in context.memories[:MEMORIES_RECALLED]]

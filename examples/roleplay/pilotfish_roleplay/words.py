@@ -1,9 +1,9 @@
-"""The little that the app needs to know about English sentences."""
+"""The little that the scripted model needs to know about English sentences."""
 
 import re
 from typing import Final
 
-_QUESTION: Final = re.compile(r"(who|what|where|when|which|why|how)\b[^.!?]*\?", re.IGNORECASE)
+_REQUEST: Final = re.compile(r"(who|what|where|when|which|why|how|do you remember)\b[^.!?]*\?|(remind|tell) me\b.*", re.IGNORECASE)
 _FILLERS: Final = (
     "a about again am an and are called can did do does how i is it know me my named of please remember s tell that the was what "
     "when where which who why you"
@@ -14,8 +14,8 @@ def words_of(text: str) -> set[str]:
     return set(re.findall(r"[^\W\d]+", text.casefold()))
 
 
-def is_only_a_question(text: str) -> bool:
-    return _QUESTION.fullmatch(text) is not None
+def is_statement(text: str) -> bool:
+    return _REQUEST.fullmatch(text) is None
 
 
 def topic_of(question: str) -> set[str]:

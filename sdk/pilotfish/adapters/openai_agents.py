@@ -4,17 +4,23 @@ import asyncio
 import secrets
 import time
 from collections.abc import Coroutine
-from typing import Any, Final, cast
+from typing import Any, Final, Unpack, cast
 
 from agents import TResponseInputItem
 from agents.memory import SessionABC, SessionSettings
+from agents.run import CallModelData, ModelInputData
 
 from pilotfish.conversations import Message
 from pilotfish.errors import Conflict, SidecarError
-from pilotfish.personas import Persona, _batches
+from pilotfish.personas import Persona, PromptOptions, _batches
 
 PAGE: Final = 500
 _PARALLEL_DELETIONS: Final = 16
+
+
+def _text_of(item: dict[str, Any]) -> str:
+    content = item["content"]
+    return content if isinstance(content, str) else "\n".join(part["text"] for part in content if part.get("text"))
 
 
 class PilotfishSession(SessionABC):
@@ -33,6 +39,34 @@ class PilotfishSession(SessionABC):
         """The ID of the last message that this session has read or added, which a run's output follows."""
         self._latest_at = 0.0
         """The Unix time just before that."""
+        self._told: dict[str, Any] = {}
+        """The sources of the last prompt, for the reply that follows."""
+
+    async def add_context(self, data: CallModelData[Any], **options: Unpack[PromptOptions]) -> ModelInputData:
+        """A `call_model_input_filter` that gives the model the persona's whole prompt, with the agent's instructions first."""
+        items = cast(list[dict[str, Any]], data.model_data.input)
+        questions = [place for place, item in enumerate(items) if item.get("role") == "user"]
+        if not questions:
+            return data.model_data
+        question, *later = items[questions[-1] :]
+        text = _text_of(question)
+        options["instructions"] = data.model_data.instructions or ""
+        if stored := await self._stored_question(text, len(later)):
+            options["reply_to"] = stored
+        context = await self._persona.context(self._user, "" if stored else text, conversation=self.session_id, **options)
+        self._told = context.prompt.told
+        messages = list(context.messages)
+        instructions = messages.pop(0)["content"] if messages[0]["role"] == "system" else None
+        if not isinstance(question["content"], str):  # the agent has only its text
+            parts = [{"type": "input_text", "text": context.prompt.recalled}] if context.prompt.recalled else []
+            messages[-1] = {**question, "content": parts + question["content"]}
+        return ModelInputData(input=cast(list[TResponseInputItem], messages + later), instructions=instructions)
+
+    async def _stored_question(self, text: str, later_items: int) -> str:
+        """Its ID, if the run has added it already."""
+        latest = await self._persona.history(self.session_id, later_items + 1)
+        asked = [message for message in latest if message.author == self._user]
+        return asked[-1].id if asked and asked[-1].content == text else ""
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """The latest items, oldest first. A negative limit means all."""
@@ -114,7 +148,8 @@ class PilotfishSession(SessionABC):
 
     def _message_of(self, item: dict[str, Any]) -> dict[str, Any]:
         author = self._user if item.get("role") == "user" else self._persona.name
-        return {"id": secrets.token_hex(12), "author": author, "time": time.time(), "payload": item}
+        message = {"id": secrets.token_hex(12), "author": author, "time": time.time(), "payload": item}
+        return message | {"metadata": {"told": self._told}} if self._told and item.get("role") == "assistant" else message
 
     def _item_of(self, message: Message) -> TResponseInputItem:
         """A message that another client wrote may have no payload."""

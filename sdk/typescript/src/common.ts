@@ -5,7 +5,7 @@ export type * from "./documents.js";
 export type { Bytes } from "./encoding.js";
 export * from "./errors.js";
 export { type Part, orderedParts } from "./parts.js";
-export type { Conversation, ConversationChange, ImportedMessage, Memory, Message, MessageMatch, Persona, Turn } from "./personas.js";
+export type { Context, Conversation, ConversationChange, ImportedMessage, Memory, Message, MessageMatch, Persona, Turn } from "./personas.js";
 export type { ReplyStatus, ReplyWriter, WriterOptions } from "./reply_writer.js";
 export type * from "./rooms.js";
 export type * from "./scenes.js";

@@ -2,7 +2,7 @@
 
 import type { Documents, WatchOptions } from "./documents.js";
 import { type Query, segment } from "./encoding.js";
-import { Conflict, InvalidRequest, NotFound } from "./errors.js";
+import { Conflict, InvalidRequest, NotFound, Unavailable } from "./errors.js";
 import { codePoints, lengthOf } from "./parts.js";
 import { type ReplyText, TokenMerger } from "./replies.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
@@ -11,7 +11,11 @@ import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from 
 import { tokenBatches } from "./token_batches.js";
 import type { Call, CallOptions } from "./transport.js";
 
-export interface ContextOptions {
+type PromptFields = "name" | "instructions" | "card" | "window_tokens" | "shared" | "speaker" | "reply_to";
+
+export interface ContextOptions extends Pick<Body<"/v1/personas/{name}/context", "post">, PromptFields | "remember"> {
+  /** False leaves out the prompt, and returns only the quotes. */
+  prompt?: boolean;
   size?: number;
   story?: string;
   conversation?: string;
@@ -57,10 +61,10 @@ function* batches(messages: Iterable<ImportedMessage>): Generator<ImportedMessag
   yield batch;
 }
 
-/** A missing variable must not publish a private character, or replace or delete the shared one. */
-function checkOwner(options: { user?: string }): void {
+/** A missing variable must not publish what is private, or replace or delete what is shared. */
+function checkOwner(options: { user?: string }, shared = "character"): void {
   if ("user" in options && options.user === undefined) {
-    throw new InvalidRequest("user: found undefined, expected a user's ID; leave the option out for the shared character", "bad_request");
+    throw new InvalidRequest(`user: found undefined, expected a user's ID; leave the option out for the shared ${shared}`, "bad_request");
   }
 }
 
@@ -72,11 +76,31 @@ export async function* listConversations(session: CausalSession, path: string, q
   }
 }
 
+/** `any` lets a provider's SDK take them, whatever type it declares. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any
+export type PromptMessages = any[];
+export type Context = Schemas["Context"] & { readonly messages: PromptMessages };
+
+/** `messages` is no enumerable property, since it may throw. */
+function withMessages<T extends object>(result: T, { prompt }: Schemas["Context"]): T & { readonly messages: PromptMessages } {
+  const get = () => {
+    if (prompt) return prompt.messages;
+    throw new Unavailable("the agent has sent no prompt: it could not read the character, it is too old, or `prompt` was false", "no_prompt");
+  };
+  return Object.defineProperty(result, "messages", { get }) as T & { readonly messages: PromptMessages };
+}
+
+export interface TurnOptions extends WriterOptions, ContextOptions, Pick<Body<"/v1/personas/{name}/turns", "post">, "regenerate" | "id"> {
+  metadata?: Record<string, unknown>;
+}
+
 export interface Turn {
+  /** The whole prompt, in OpenAI's chat format. Throws Unavailable if the agent has assembled none. */
+  readonly messages: PromptMessages;
   /** For the turn's other writes, such as a title or a memory. See `Persona.since`. */
   persona: Persona;
   conversation: string;
-  /** What the prompt should quote. */
+  /** The parts of the prompt. */
   context: Schemas["Context"];
   /** The IDs of the old messages that retention dropped for this turn. */
   dropped: string[];
@@ -144,21 +168,20 @@ export class Persona {
   }
 
   /**
-   * Store the user's message, find its `context`, and open the persona's reply, all in one request. Finishing the reply ends the turn.
-   * `conversation` starts with `USER/`, and defaults to a new one in `story`. `metadata` is the reply's.
+   * Store the user's message, assemble the prompt, and open the persona's reply, all in one request. Finishing the reply ends the turn.
+   * `conversation` starts with `USER/`, and defaults to a new one in `story`. With a `question` of null, the reply follows its last message.
+   * `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last exchange.
+   * `id` and `metadata` are the reply's.
    */
-  async turn(
-    user: string,
-    question: string,
-    options: Options<WriterOptions & ContextOptions & { metadata?: Record<string, unknown> }> = {},
-  ): Promise<Turn> {
-    const [call, { idle_timeout_s, size = 8000, time_zone, ...fields }] = splitOptions(options);
+  async turn(user: string, question: string | null, options: Options<TurnOptions> = {}): Promise<Turn> {
+    const [call, { idle_timeout_s, size = 8000, time_zone, prompt = true, ...fields }] = splitOptions(options);
     const json = { ...fields, user, question, bytes: size };
     const persona = this.since(this.startedAt ?? Date.now() / 1000);
-    const query = { time_zone };
+    const query = { time_zone, prompt: prompt || undefined };
     const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, query, json });
     const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
-    return { conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) };
+    writer.told = context.prompt?.told;
+    return withMessages({ conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) }, context);
   }
 
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
@@ -364,7 +387,7 @@ export class Persona {
   }
 
   /**
-   * Store or replace a memory, and return its ID. `importance` is 0 to 1. Erasing `user` removes the memory.
+   * Store or replace a memory, and return its ID. `importance` is 0 to 1, and 1 pins it. Erasing `user` removes the memory.
    * A backend passes `user`, or `lore` for what every user's prompt may quote. With neither, `id` must be that of a user's memory.
    */
   async remember(
@@ -396,15 +419,12 @@ export class Persona {
     return (await this.#send<{ memories: Memory[] }>("POST", "recall", { ...call, json })).memories;
   }
 
-  /** What a prompt for the user's message `query` should quote, with about `size` bytes of each kind. Each list has its best first. */
-  async context(
-    user: string,
-    query: string,
-    options: CallOptions & ContextOptions = {},
-  ): Promise<Schemas["Context"]> {
-    const [call, { size = 8000, story, conversation, time_zone }] = splitOptions(options);
-    const json = { user, query, bytes: size, story, conversation };
-    return this.#send<Schemas["Context"]>("POST", "context", { ...call, query: { time_zone }, json });
+  /** The prompt that `turn` would give for the user's message `query`, and about `size` bytes of each kind of quote. It stores nothing. */
+  async context(user: string, query: string, options: CallOptions & ContextOptions = {}): Promise<Context> {
+    const [call, { size = 8000, time_zone, prompt = true, ...fields }] = splitOptions(options);
+    const json = { ...fields, user, query, bytes: size };
+    const context = await this.#send<Schemas["Context"]>("POST", "context", { ...call, query: { time_zone, prompt: prompt || undefined }, json });
+    return withMessages(context, context);
   }
 
   /**
@@ -439,13 +459,19 @@ export class Persona {
     return (await this.#session.transport.json<Schemas["FoundCharacter"]>(request)).character;
   }
 
-  /** Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up. */
-  async feel(changes: Record<string, number>, options: CallOptions = {}): Promise<void> {
-    await this.#send("POST", "emotions", { ...options, json: { changes } });
+  /**
+   * Add to emotions, which start at 0 and stay between -1 and 1. Concurrent changes add up.
+   * With `user`, the mood is only in that user's prompts, and otherwise in everyone's. With `half_life_s`, the changes fade.
+   */
+  async feel(changes: Record<string, number>, options: Options<{ user?: string; half_life_s?: number }> = {}): Promise<void> {
+    checkOwner(options, "mood");
+    const { user, half_life_s, ...call } = options;
+    await this.#send("POST", "emotions", { ...call, json: { changes, user, half_life_s } });
   }
 
-  async emotions(options: CallOptions = {}): Promise<Record<string, number>> {
-    return (await this.#send<Result<"/v1/personas/{name}/emotions", "get">>("GET", "emotions", options)).emotions;
+  /** The shared emotions, or those towards one `user`. */
+  async emotions({ user, ...call }: Options<{ user?: string }> = {}): Promise<Record<string, number>> {
+    return (await this.#send<Result<"/v1/personas/{name}/emotions", "get">>("GET", "emotions", { ...call, query: { user } })).emotions;
   }
 
   /** Add to aspects of the relationship with a user, such as trust. They merge like emotions. */

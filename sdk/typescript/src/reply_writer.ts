@@ -24,7 +24,7 @@ type LastFields = Pick<ReplyTokens, "end" | "payload" | "metadata">;
 type Outcome = { payload?: object; metadata?: Record<string, unknown> };
 export type ReplyStatus = Result<"/v1/personas/{name}/stream", "post">["status"] | "deleted";
 type Acknowledgement = { status: ReplyStatus; watched?: boolean };
-export type StartedReply = { id: string; alternative?: string; run?: number; content?: string; parts?: Piece[] };
+export type StartedReply = { id: string; alternative?: string; run?: number; content?: string; parts?: Piece[]; metadata?: Outcome["metadata"] };
 
 export interface WriterOptions {
   /** The reply is interrupted when nothing has been written for this long. The default is 600. */
@@ -207,7 +207,10 @@ export class ReplyWriter {
   readonly id: string;
   /** The ID of the version that is written. */
   readonly alternative: string;
+  /** The IDs of the prompt's sources, which the reply's end adds to its metadata. */
+  told: Outcome["metadata"];
   readonly #sender: Sender;
+  readonly #openedWith: Outcome["metadata"];
   #isReasoning = false;
   /** The first half of a surrogate pair in the reasoning, which waits for the second. */
   #halfPair = "";
@@ -215,6 +218,7 @@ export class ReplyWriter {
   constructor(started: StartedReply, requests: Requests, { idle_timeout_s = IDLE_TIMEOUT_S }: WriterOptions) {
     this.id = started.id;
     this.alternative = started.alternative ?? started.id;
+    this.#openedWith = started.metadata;
     this.#sender = new Sender(started, requests, new WeakRef(this), idle_timeout_s);
   }
 
@@ -276,11 +280,16 @@ export class ReplyWriter {
 
   /** Complete the message durably. A stopped reply stays stopped, and also gets the payload and metadata. */
   finish(outcome: Outcome = {}): Promise<ReplyStatus> {
-    return this.#sender.end("complete", outcome);
+    return this.#sender.end("complete", this.#withTold(outcome));
   }
 
   /** End the message with what it has so far, such as when the model has failed. An empty regeneration is removed. */
   interrupt(outcome: Outcome = {}): Promise<ReplyStatus> {
-    return this.#sender.end("interrupted", outcome);
+    return this.#sender.end("interrupted", this.#withTold(outcome));
+  }
+
+  #withTold(outcome: Outcome): Outcome {
+    if (!this.told || !Object.keys(this.told).length) return outcome;
+    return { ...outcome, metadata: { ...(outcome.metadata ?? this.#openedWith), told: this.told } };
   }
 }

@@ -23,6 +23,7 @@ from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.handlers.conversations import ConversationApi
 from agent.roleplay.chat.handlers.personas import PersonaApi
 from agent.roleplay.chat.handlers.replies import ReplyApi
+from agent.roleplay.chat.handlers.summaries import SummaryApi
 from agent.roleplay.chat.handlers.user_chats import UserChatApi
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories
@@ -45,14 +46,14 @@ class Owner:
         self.searches = searches = Searches(requests, scanner, embedder, self.admission)
         recall = Recall(requests, scanner, None, searches.meaning_of)
         replies = Replies(self.service, Mock(), searches.chats.newest)
-        conversations = ConversationApi(requests, scanner, replies, searches.chats)
+        conversations = ConversationApi(requests, scanner, replies, searches)
         context = ContextApi(requests, searches, recall)
         self._handlers = {
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Mock()),
             "context": context,
             "conversations": conversations,
             "replies": ReplyApi(requests, replies),
-            "turns": TurnApi(requests, conversations, replies, context, self.admission, self._route),
+            "turns": TurnApi(requests, conversations, replies, context, SummaryApi(requests, conversations), self.admission, self._route),
             "subjects": SubjectApi(requests, scanner, EXTENSIONS),
             "chats": UserChatApi(requests, scanner, searches),
         }

@@ -43,6 +43,7 @@ class _Addressed(Struct):
     author: str | None = None
     id: str | None = None
     lore: bool = False
+    shared: bool = False
 
 
 class _Import(Struct):
@@ -118,7 +119,7 @@ class RequestRouter:
         identifier = endpoint.partition_by(call) if endpoint.partition_by else ""
         if not identifier:
             return await self._handle_here(endpoint, call)
-        if endpoint.handler == "context.gather" and addressed.user:  # it reads her data, wherever the chat is
+        if endpoint.handler == "context.gather" and addressed.user and not addressed.shared:  # her data, wherever the chat is
             return await self._send(endpoint, call, addressed.user)
         if identifier in (addressed.conversation, call.plan.text("conversation")):
             authors = _authors(endpoint, call, addressed)

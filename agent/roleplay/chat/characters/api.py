@@ -11,13 +11,13 @@ from agent.documents.keys import check_name
 from agent.roleplay.chat import rules
 from agent.roleplay.chat.characters.model import (
     NewCharacter,
-    StoredCard,
     StoredCharacter,
     check_character_name,
     document_of,
     persona_of,
     read_character,
 )
+from agent.roleplay.chat.personas.context_model import LoreEntry, StoredCard
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.runtime.api.call import Call
@@ -55,7 +55,7 @@ def _read_card(data: bytes) -> StoredCard:
         card = read_card(data)
     except CardError as error:
         raise ApiError(400, "bad_request", f"card: {error}", NO) from None
-    return StoredCard(card.name, card.prompt, card.greetings, card.lore)
+    return StoredCard(card.name, card.prompt, card.greetings, [LoreEntry(**entry) for entry in card.lore])
 
 
 async def _put(routes: RouteCaller, call: Call, new: NewCharacter) -> FoundCharacter:
@@ -63,9 +63,10 @@ async def _put(routes: RouteCaller, call: Call, new: NewCharacter) -> FoundChara
     check_character_name(calls.persona)
     user = _user_of(call)
     card = await asyncio.to_thread(_read_card, new.card) if new.card else None
-    character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room, persona_of(calls.persona, user))
+    persona = persona_of(calls.persona, user)
+    character = StoredCharacter(card, new.prompt, new.model, new.remember, new.make_room, persona, new.window_tokens, new.summarize)
     calls.shared_parameters |= Start.of(call.plan).parameters()
-    await calls.call("documents.put", character, name=document_of(calls.persona, user))
+    await calls.put_document(document_of(calls.persona, user), character)
     return FoundCharacter(character)
 
 

@@ -3,19 +3,23 @@
 import asyncio
 import time
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from cachetools import FIFOCache
 from msgspec import MsgspecError, Raw, Struct
+from msgspec.structs import asdict
 
-from agent.roleplay.chat.characters.model import PRIVATE, SHARED, StoredCard, check_character_name, persona_of, read_character
-from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.characters.model import PRIVATE, SHARED, StoredCharacter, check_character_name, persona_of, read_character
+from agent.roleplay.chat.completions_config import CompletionsConfig, CompletionsPersona
+from agent.roleplay.chat.personas.context_model import StoredCard
 from agent.roleplay.chat.personas.stories import Reach
-from agent.roleplay.chat.turns.begin import PATIENCE_SHARE
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.roleplay.chat.turns.model import PATIENCE_SHARE
 from agent.runtime.api.errors import ApiError
 from pilotfish.cards import Card, read_card
 
+CARD_PROMPT: Final = "You are {{char}}. Stay in character."
+"""Precedes a card that has no prompt beside it."""
 REMEMBERED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Of the characters that are kept for a storage outage."""
 ENTRY_BYTES: Final = 500
@@ -34,6 +38,8 @@ class Character(NamedTuple):
     card: Card
     makes_room: bool
     remembers: Reach
+    window_tokens: int = 0
+    summarizes: bool = False
 
     def system_prompt(self, user_name: str) -> str:
         return self.card.fill(f"{self.prompt}\n\n{self.card.prompt}".strip(), user_name)
@@ -43,17 +49,16 @@ class Character(NamedTuple):
         return ENTRY_BYTES + len(self.prompt) + len(self.card.prompt) + sum(len(entry["content"]) for entry in self.card.lore)
 
 
-def _character(config: CompletionsConfig, persona: str, settings: Any, card: Card | None) -> Character:
-    """`settings` is a `CompletionsPersona` or a `StoredCharacter`."""
-    prompt = settings.prompt or ("" if card is None else "You are {{char}}. Stay in character.")
+def _character(config: CompletionsConfig, persona: str, settings: CompletionsPersona | StoredCharacter, card: Card | None) -> Character:
+    prompt = settings.prompt or ("" if card is None else CARD_PROMPT)
     model = settings.model or config.model or persona
-    return Character(persona, model, prompt, card or Card(persona, "", [], []), settings.make_room, settings.remember)
+    window_tokens = settings.window_tokens or config.window_tokens
+    card = card or Card(persona, "", [], [])
+    return Character(persona, model, prompt, card, settings.make_room, settings.remember, window_tokens, settings.summarize)
 
 
-def _card_of(stored: StoredCard | None) -> Card | None:
-    if stored is None:
-        return None
-    return Card(stored.name, stored.prompt, [], stored.lore)
+def card_of(stored: StoredCard) -> Card:
+    return Card(stored.name, stored.prompt, [], list(map(asdict, stored.lore)))
 
 
 def load_character(config: CompletionsConfig, persona: str) -> Character:
@@ -102,6 +107,10 @@ class Catalog:
         self._remember(persona, user, character)
         return character
 
+    def blank(self, persona: str) -> Character:
+        """Stands in for the character of a persona that has none."""
+        return _character(self._config, persona, CompletionsPersona(), None)
+
     async def _read(self, persona: str, user: str) -> Character | None:
         calls = PersonaCalls(self._routes, persona, b"", self._timeout_s)
         owners = [user, ""] if user else [""]
@@ -111,7 +120,7 @@ class Catalog:
             return None
         for owner, stored in zip(owners, found, strict=True):
             if stored is not None:
-                character = _character(self._config, persona, stored, _card_of(stored.card))
+                character = _character(self._config, persona, stored, None if stored.card is None else card_of(stored.card))
                 return character._replace(persona=persona_of(persona, owner))
         return None
 

@@ -1,15 +1,16 @@
 """A character as it is requested and stored."""
 
 from hashlib import blake2b
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
 from agent.documents.keys import check_name
+from agent.roleplay.chat.personas.context_model import StoredCard, WindowTokens
 from agent.roleplay.chat.personas.model import PRIVATE_CHARACTERS, SHARED_CHARACTERS
 from agent.roleplay.chat.personas.stories import Reach
 from agent.roleplay.chat.turns.calls import PersonaCalls
-from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.errors import bad
 
 SHARED: Final = SHARED_CHARACTERS
 """The collection of the characters that any user may have. A document's ID is the persona's name."""
@@ -28,19 +29,12 @@ class NewCharacter(Struct, frozen=True, forbid_unknown_fields=True):
     model: Annotated[str, Meta(max_length=200)] = ""
     remember: Reach = "story"
     make_room: bool = False
+    window_tokens: WindowTokens = 0
+    summarize: bool = False
 
     def __post_init__(self) -> None:
         if not (self.card or self.prompt):
             raise ValueError("expected `card` or `prompt`")
-
-
-class StoredCard(Struct, frozen=True):
-    """The texts of a card, without its picture."""
-
-    name: str
-    prompt: str = ""
-    greetings: list[str] = []
-    lore: list[dict[str, Any]] = []
 
 
 class StoredCharacter(Struct, frozen=True):
@@ -51,10 +45,8 @@ class StoredCharacter(Struct, frozen=True):
     make_room: bool = False
     persona: str = ""
     """Holds the character's chats and memories."""
-
-
-class _Document(Struct):
-    value: StoredCharacter
+    window_tokens: int = 0
+    summarize: bool = False
 
 
 def check_character_name(persona: str) -> None:
@@ -68,6 +60,12 @@ def persona_of(name: str, user: str) -> str:
     return f"{name}~{blake2b(user.encode(), digest_size=8).hexdigest()}" if user else name
 
 
+def name_of(persona: str, user: str) -> str:
+    """The name of the character behind a persona, which differs for this user's own."""
+    name = persona.rpartition("~")[0]
+    return name if persona_of(name, user) == persona else persona
+
+
 def document_of(persona: str, user: str) -> str:
     """As `COLLECTION/ID`. An empty `user` names the shared character."""
     return f"{PRIVATE}/{user}/{persona}" if user else f"{SHARED}/{persona}"
@@ -75,9 +73,4 @@ def document_of(persona: str, user: str) -> str:
 
 async def read_character(calls: PersonaCalls, user: str) -> StoredCharacter | None:
     """Raises ApiError."""
-    try:
-        return (await calls.query(_Document, "documents.get", name=document_of(calls.persona, user))).value
-    except ApiError as error:
-        if error.code == "document_not_found":
-            return None
-        raise
+    return await calls.document(StoredCharacter, document_of(calls.persona, user))

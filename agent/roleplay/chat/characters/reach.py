@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from msgspec import MsgspecError
 
 from agent.documents.interface.service import Changed, State
-from agent.roleplay.chat.characters.model import NAME_LENGTH_MAX, PRIVATE, SHARED, persona_of, read_character
+from agent.roleplay.chat.characters.model import NAME_LENGTH_MAX, PRIVATE, SHARED, name_of, read_character
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.personas.stories import Reach
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
@@ -56,9 +56,8 @@ class Reaches:
         return reach
 
     async def _read(self, persona: str, user: str) -> Reach:
-        name = persona.rpartition("~")[0]
-        if persona_of(name, user) != persona:
-            name, user = persona, ""
+        name = name_of(persona, user)
+        user = "" if name == persona else user
         if len(name) > NAME_LENGTH_MAX:
             return "story"
         try:

@@ -1,8 +1,7 @@
 """Serves personas as models, in OpenAI's chat completions format.
 
-`api` authenticates a request. `turn` has the owner begin the turn, which stores the new messages and returns what to recall. `model_call`
-adds that to the request (`prompt`) within what the model accepts (`model_call`). `relay` passes the response to the client, and to
-the `recorder`, which ends the turn.
+`api` takes a request through the steps of `pipeline`, and `turn` holds its state. `model_call` shrinks a prompt that the model refuses.
+`relay` passes the response to the client, and to the `recorder`, which ends the turn.
 
 A turn is two operations at the owner of the user's partition. Paths are below `agent/roleplay/chat`.
 
@@ -13,7 +12,7 @@ A turn is two operations at the owner of the user's partition. Paths are below `
    (`transcripts/alignment.py`).
 4. It stores the user's message and an empty live reply in one change (`turns/api.py`). Meanwhile it ranks the passages to quote,
    and returns them after the commit. Edits and deletions that the transcript shows are changes of their own (`turns/writer.py`).
-5. The client's agent adds them to the prompt, and hands the request to its own proxy, without a socket
+5. The client's agent assembles the prompt (`prompts/assemble.py`), and hands the request to its own proxy, without a socket
    (`completions/model_call.py`). Each event goes to the client in the callback that has received it from the model
    (`completions/relay.py`), without being parsed. A busy agent reads the model's socket only every 100 ms after the first token
    (`agent/proxy/inference/token_joiner.py`).

@@ -9,19 +9,18 @@ from weakref import WeakValueDictionary
 
 from agent.documents.interface.routes import path_name
 from agent.roleplay.chat.admission import Shed
-from agent.roleplay.chat.characters.catalog import Catalog
-from agent.roleplay.chat.completions import prompt
 from agent.roleplay.chat.completions.caller import Verifier, backend_user, identify, may_chat, token_of
 from agent.roleplay.chat.completions.endpoints import API, openai_error
 from agent.roleplay.chat.completions.model_call import ModelCaller, ModelProxy
 from agent.roleplay.chat.completions.request import VALUE_BYTES, count_values, parse_request
-from agent.roleplay.chat.completions.turn import Turn
+from agent.roleplay.chat.completions.turn import Turn, draft_of, request_for_owner, sends_only_newest
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.local_request import ResponseError
+from agent.roleplay.chat.pipeline.steps import Pipeline
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.turns import api_keys
-from agent.roleplay.chat.turns.begin import PATIENCE_SHARE
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
-from agent.roleplay.chat.turns.model import BACKGROUND, OVERLOADED
+from agent.roleplay.chat.turns.model import BACKGROUND, OVERLOADED, PATIENCE_SHARE
 from agent.runtime.api.admission import busy
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
@@ -67,9 +66,14 @@ def _explain(call: Call, turn: Turn, elapsed_s: float) -> None:
     """Respond as the proxy does to `pilotfish why`, without calling the model or storing anything."""
     if turn.caller.token is not None:
         raise forbidden("X-Pilotfish-Why is not available to user tokens")
-    tokens = len(turn.block().encode()) // prompt.BYTES_PER_TOKEN
+    prompt = turn.prompt
+    tokens = len(prompt.block.encode()) // BYTES_PER_TOKEN
     steps: list[dict[str, object]] = [{"step": "chat", "conversation": turn.conversation, "stored": turn.outcome(), "added_tokens": tokens}]
-    steps += [{"step": "added", "source": one.source, "text": one.line.strip()} for one in turn.quotes]
+    if prompt.turns:
+        steps.append({"step": "history", "messages": len(prompt.turns), "first": prompt.turns[0].id, "last": prompt.turns[-1].id})
+    steps += [{"step": "added", "source": one.source, "text": one.line.strip()} for one in prompt.quotes]
+    if prompt.pins_left_out:
+        steps.append({"step": "left out", "pins": prompt.pins_left_out})
     request = {"method": "POST", "authority": call.plan.sender.head.authority.decode("latin-1"), "target": "/v1/chat/completions"}
     explanation = {"request": request, "status": 200, "outcome": "dry run", "ms": round(elapsed_s * 1000, 3), "steps": steps}
     call.answer(explanation, fields=b"X-Pilotfish-Why: 1\r\n")
@@ -80,7 +84,7 @@ class CompletionsApi:
         self,
         server: ApiServer,
         routes: RouteCaller,
-        catalog: Catalog,
+        pipeline: Pipeline,
         config: CompletionsConfig,
         proxy: ModelProxy,
         verify: Verifier,
@@ -90,8 +94,9 @@ class CompletionsApi:
         self.tasks = TaskSet()
         self._server = server
         self._routes = routes
-        self._catalog = catalog
-        self._budget_bytes = config.context_tokens * prompt.BYTES_PER_TOKEN
+        self._pipeline = pipeline
+        self._catalog = pipeline.catalog
+        self._recall_bytes = config.context_tokens * BYTES_PER_TOKEN
         self._default_user = config.default_user
         self._time_zone = time_zone
         self._requires_storage = config.require_storage
@@ -169,27 +174,34 @@ class CompletionsApi:
         raise ApiError(404, "unsupported_api", detail, NO)
 
     async def complete(self, call: Call) -> None:
+        """Take a turn's five steps. See `agent.roleplay.chat.pipeline`."""
         started = time.monotonic()
-        turn = await self._read_turn(call)
-        self._model.fit(turn)
-        if call.plan.sender.head.get(b"x-pilotfish-why") == b"1":
-            await turn.begin(dry_run=True)
+        is_why = call.plan.sender.head.get(b"x-pilotfish-why") == b"1"
+        turn = await self._admit(call, dry_run=is_why)
+        if is_why:
+            await turn.begin()
+            turn.assemble(turn.draft)
             _explain(call, turn, time.monotonic() - started)
             return
         await self._wait_for_previous(turn)
         request_id = secrets.token_hex(16)
-        self.tasks.start(turn.store())
         try:
-            await turn.wait_begun()
-            if self._requires_storage or turn.may_never_be_resent:
-                turn.refuse_if_unstored()
-            if turn.start.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
-                await self._pace(turn.caller.user)
+            await self._store(turn)
+            turn.assemble(turn.draft)
             await self._model.call(call, turn, request_id)
+            turn.summarize()
         finally:
-            turn.recorder.end()
+            turn.recorder.end()  # the task that has stored the question now records the reply's end
             self._proxy.annotate(request_id, turn)
             self._warn_if_unstored(turn)
+
+    async def _store(self, turn: Turn) -> None:
+        self.tasks.start(turn.store())
+        await turn.wait_begun()
+        if self._requires_storage or sends_only_newest(turn.caller, turn.request):
+            turn.refuse_if_unstored()
+        if turn.start.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
+            await self._pace(turn.caller.user)
 
     async def _wait_for_previous(self, turn: Turn) -> None:
         """Let a named chat's failed request store its end, by which its retry is recognized."""
@@ -211,7 +223,7 @@ class CompletionsApi:
             self._paced_turns -= 1
         asyncio.get_running_loop().call_later(SHED_INTERVAL_S, lock.release)
 
-    async def _read_turn(self, call: Call) -> Turn:
+    async def _admit(self, call: Call, *, dry_run: bool) -> Turn:
         token = token_of(call, self._verify)
         is_large = len(call.body) > INLINE_BYTES_MAX
         _reserve_for_decoding(call, await asyncio.to_thread(count_values, call.body) if is_large else count_values(call.body))
@@ -223,7 +235,10 @@ class CompletionsApi:
         token_parameter = b"" if token is None else token.parameter
         calls = PersonaCalls(self._routes, character.persona, token_parameter, self._server.config.timeout)
         calls.time_zone = caller.time_zone
-        return Turn(calls, character, caller, request, self._budget_bytes)
+        draft = draft_of(character, caller, request, self._model.window(character, caller.user, request), self._recall_bytes)
+        for_owner = request_for_owner(character, caller, request, dry_run=dry_run)
+        admitted = await self._pipeline.admit(character.persona, for_owner, draft, has_whole_chat=not sends_only_newest(caller, request))
+        return Turn(self._pipeline, calls, caller, request, admitted)
 
     def _warn_if_unstored(self, turn: Turn) -> None:
         if turn.unstored_reason not in ("", BACKGROUND) and time.monotonic() >= self._warn_at:

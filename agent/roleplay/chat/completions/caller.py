@@ -1,13 +1,14 @@
 """Determines whose chat a request is."""
 
 from collections.abc import Callable
-from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import unquote
 
 from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.personas import stories
+from agent.roleplay.chat.prompts.assemble import Recall
+from agent.roleplay.chat.prompts.quotes import one_line
 from agent.roleplay.chat.transcripts.wording import line_key
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -27,14 +28,6 @@ _NO_USER: Final = (
 )
 
 
-class Recall(Enum):
-    """What a prompt may quote."""
-
-    EVERYTHING = auto()
-    LORE = auto()
-    NOTHING = auto()
-
-
 class Caller(NamedTuple):
     user: str
     token: VerifiedToken | None
@@ -50,11 +43,10 @@ class Caller(NamedTuple):
     """A checksum of the User-Agent header, without its version numbers."""
     recall: Recall = Recall.EVERYTHING
     time_zone: str = ""
-
-    @property
-    def display_name(self) -> str:
-        name = "" if self.token is None else self.token.grant.name
-        return name or "User"
+    display_name: str = "User"
+    wants_character: bool | None = None
+    """None leaves it to `prompts.instructions`."""
+    regenerates: bool = False
 
 
 def _key(call: Call) -> bytes:
@@ -129,7 +121,29 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
     program = (call.plan.sender.head.get(b"user-agent") or b"").decode("latin-1")
     time_zone = time_zones.checked("Pilotfish-Time-Zone", _header(call, b"pilotfish-time-zone")) or default_time_zone
     conversation = _named_conversation(call, user, story)
-    return Caller(user, token, conversation, _wants_storage(call), story, keeps_history, line_key(program), _recall(call), time_zone)
+    regenerates = bool(_switch(call, "Pilotfish-Regenerate"))
+    if regenerates and not conversation:
+        raise bad("Pilotfish-Regenerate", "true", "Pilotfish-Chat with it")
+    return Caller(
+        user,
+        token,
+        conversation,
+        _wants_storage(call),
+        story,
+        keeps_history,
+        device=line_key(program),
+        recall=_recall(call),
+        time_zone=time_zone,
+        display_name=_display_name(call, token),
+        wants_character=_switch(call, "Pilotfish-Character"),
+        regenerates=regenerates,
+    )
+
+
+def _display_name(call: Call, token: VerifiedToken | None) -> str:
+    """It enters the system message, so only a backend can choose it."""
+    name = _header(call, b"pilotfish-user-name", b"x-openwebui-user-name") if token is None else token.grant.name
+    return one_line(name)[:USER_LENGTH_MAX] or "User"
 
 
 def _story(call: Call, request: CompletionRequest) -> str:

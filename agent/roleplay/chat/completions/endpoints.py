@@ -68,7 +68,10 @@ API: Final = Api(
             summary="Chat with a persona, in OpenAI's format",
             headers=(
                 Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
-                Parameter("Pilotfish-Chat", "Names the conversation, which is otherwise recognized by its messages"),
+                Parameter("Pilotfish-User-Name", "The user's display name, for `{{user}}`"),
+                Parameter("Pilotfish-Chat", "Names the conversation, so that the request needs only the newest message"),
+                Parameter("Pilotfish-Regenerate", "`true` makes that message replace the chat's last exchange"),
+                Parameter("Pilotfish-Character", "`true` adds the character to any system message, and `false` never adds it"),
                 Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
                 Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
                 Parameter("Pilotfish-Recall", "`false` adds nothing to the prompt, as for a reply that other people will read"),

@@ -1,7 +1,7 @@
 """Calls the model for a turn. A request that works without this agent must work through it.
 
-If the model refuses something that the agent has added, the call is repeated without it, and later calls leave it out. Only a refusal is
-repeated, which has produced no tokens.
+If the model refuses something that the agent has added, the call is repeated without it, and later calls leave it out. A chat that is too
+long even then loses its oldest turns. Only a refusal is repeated, which has produced no tokens.
 """
 
 import re
@@ -13,16 +13,22 @@ from urllib.parse import quote
 from cachetools import FIFOCache
 from msgspec.json import encode
 
-from agent.roleplay.chat.completions import prompt, relay
+from agent.roleplay.chat.characters.catalog import Character
+from agent.roleplay.chat.completions import relay
+from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.model_server import ModelServer
+from agent.roleplay.chat.prompts.assemble import Draft
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
+from agent.roleplay.chat.turns.model import BACKGROUND
 from agent.runtime.api.call import Call
 
 USER_FIELDS: Final = ("user", "safety_identifier")
 CUT_SHORT_SHARE: Final = 0.9
 """A reply that ends for its length before this share of `max_tokens` has run out of context."""
-STEP_SHARE: Final = 0.35
-"""Making room may drop this much more of the context than it must."""
+GUESSED_SHARE: Final = 0.6
+"""Of a prompt that was too long: what the next attempt keeps if the error has no numbers."""
+REFUSALS_MAX: Final = 5
 _INVALID: Final = (400, 413, 422)
 _ERROR_FIRST: Final = re.compile(rb'\s*(?:event: ?error\s|error:|(?:data:)?\s*\{\s*"error"\s*:\s*["{])')
 _USER_FIELD: Final = re.compile(rb"""["'`](?:user|safety_identifier)\\?["'`]|: (?:user|safety_identifier)\b""")
@@ -64,22 +70,28 @@ def estimate(error: bytes, refused_bytes: int, reply_tokens: int) -> int:
     return int(refused_bytes * MARGIN * room / int(requested[1]))
 
 
+class Limit(NamedTuple):
+    size: int
+    makes_room: bool = False
+    """The client's own turns were too many."""
+
+
 class ContextLimits:
-    """Learns how large a prompt each user's model accepts, so that recalled text never makes a request fail twice.
+    """Learns how large a prompt each user's model accepts, so that a chat's requests do not fail twice.
 
     Sizes are bytes of text. The number of bytes per token depends on the language, so each user has their own limit.
     """
 
     def __init__(self) -> None:
-        self._limits: FIFOCache[tuple[str, str], tuple[int, float]] = FIFOCache(USERS_MAX)
-        """By user and model: the size, and when it was learned."""
+        self._limits: FIFOCache[tuple[str, str], tuple[Limit, float]] = FIFOCache(USERS_MAX)
+        """By user and model, with the time at which it was learned."""
 
-    def get(self, user: str, model: str, now: float) -> int | None:
-        size, learned_at = self._limits.get((user, model), (0, -float("inf")))
-        return size if now < learned_at + LIFETIME_S else None
+    def get(self, user: str, model: str, now: float) -> Limit | None:
+        limit, learned_at = self._limits.get((user, model), (None, -float("inf")))
+        return limit if now < learned_at + LIFETIME_S else None
 
-    def set(self, user: str, model: str, size: int, now: float) -> None:
-        self._limits[user, model] = size, now
+    def set(self, user: str, model: str, limit: Limit, now: float) -> None:
+        self._limits[user, model] = limit, now
 
 
 class ModelProxy(NamedTuple):
@@ -90,24 +102,6 @@ class ModelProxy(NamedTuple):
     """Adds a turn to the explanation of the finished request with this ID."""
 
 
-def _own_bytes(turn: Turn) -> int:
-    """The size of the prompt without the block."""
-    shown = (turn.request.messages[place] for place in prompt.shown_places(turn.request, turn.dropped))
-    return sum(map(prompt.text_bytes, shown)) + len(turn.system_prompt.encode())
-
-
-def _block_bytes(turn: Turn) -> int:
-    return len(turn.block().encode())
-
-
-def _room_within(turn: Turn, limit_bytes: int, wanted_bytes: int) -> int:
-    """The size that the block may have. A persona that makes room drops old turns for it."""
-    if turn.character.makes_room:
-        turn.dropped = 0
-        turn.dropped = prompt.droppable(turn.request, _own_bytes(turn) + wanted_bytes - limit_bytes, int(STEP_SHARE * limit_bytes))
-    return max(min(wanted_bytes, limit_bytes - _own_bytes(turn)), 0)
-
-
 class ModelCaller:
     def __init__(self, proxy: ModelProxy, stall_s: float) -> None:
         self._proxy = proxy
@@ -116,11 +110,13 @@ class ModelCaller:
         self._refusing_user: set[str] = set()
         """The models that refuse the field `user`, as Mistral's do. Clients send it for this agent."""
 
-    def fit(self, turn: Turn) -> None:
-        """Applies the limit that the user's earlier calls have met. Call it before the turn begins."""
-        limit_bytes = self._limits.get(turn.caller.user, turn.character.model, time.monotonic())
-        if limit_bytes is not None:
-            turn.budget_bytes = _room_within(turn, limit_bytes, turn.budget_bytes)
+    def window(self, character: Character, user: str, request: CompletionRequest) -> Window:
+        """The character's window, within the limit that the user's earlier calls have met."""
+        window = Window.of(character.window_tokens, request.max_tokens, makes_room=character.makes_room)
+        if window.limit_bytes is not None:
+            window = window.within(max(window.limit_bytes - len(request.fields.get("tools", b"")), 1))
+        limit = self._limits.get(user, character.model, time.monotonic())
+        return window if limit is None else window.within(limit.size)._replace(makes_room=window.makes_room or limit.makes_room)
 
     async def call(self, call: Call, turn: Turn, request_id: str) -> None:
         """Relays the response. Raises ResponseError or TimeoutError."""
@@ -148,20 +144,23 @@ class ModelCaller:
         turn = attempt.turn
         if attempt.refuses_user:
             self._refusing_user.add(turn.character.model)
-        if attempt.has_overflowed and attempt.limit_bytes is not None:
-            self._limits.set(turn.caller.user, turn.character.model, attempt.limit_bytes, time.monotonic())
+        if attempt.has_overflowed and turn.draft.window.limit_bytes is not None:
+            self._learn(turn, turn.draft.window.limit_bytes)
+
+    def _learn(self, turn: Turn, size: int) -> None:
+        self._limits.set(turn.caller.user, turn.character.model, Limit(size, turn.draft.window.makes_room), time.monotonic())
 
     def _note_short_reply(self, turn: Turn) -> None:
         """llama.cpp accepts a prompt that leaves no room for the reply. That reply has been paid for, but the next gets its room."""
         output = turn.recorder.output
         allowed = turn.request.max_tokens
-        if not turn.quotes or output.metadata.get("finish_reason") != "length" or output.token_count is None:
+        prompt = turn.prompt
+        has_additions = prompt.quotes or prompt.turns or turn.draft.window.makes_room
+        if not has_additions or output.metadata.get("finish_reason") != "length" or output.token_count is None:
             return
         if output.token_count < (CUT_SHORT_SHARE * allowed or TOKENS_MIN):
-            sent_bytes = _own_bytes(turn) + _block_bytes(turn)
-            missing_bytes = ((allowed or 2 * TOKENS_MIN) - output.token_count) * prompt.BYTES_PER_TOKEN
-            limit_bytes = int(max(sent_bytes - missing_bytes, sent_bytes // 2) * MARGIN)
-            self._limits.set(turn.caller.user, turn.character.model, limit_bytes, time.monotonic())
+            missing_bytes = ((allowed or 2 * TOKENS_MIN) - output.token_count) * BYTES_PER_TOKEN
+            self._learn(turn, int(max(prompt.size - missing_bytes, prompt.size // 2) * MARGIN))
 
 
 class _Attempt:
@@ -170,16 +169,14 @@ class _Attempt:
     def __init__(self, turn: Turn, *, refuses_user: bool) -> None:
         self.turn = turn
         self.refuses_user = refuses_user
-        self.limit_bytes: int | None = None
-        """Set after the model has refused the block."""
         self.has_overflowed = False
         """It was refused for its size, and not for its content or some other reason."""
+        self._refusals = 0
 
     def body(self) -> bytes:
         turn = self.turn
         fields = {name: value for name, value in turn.request.fields.items() if not (self.refuses_user and name in USER_FIELDS)}
-        messages = prompt.messages_for_model(turn.request, turn.system_prompt, turn.block(), turn.dropped)
-        return encode({**fields, "model": turn.character.model, "messages": messages})
+        return encode({**fields, "model": turn.character.model, "messages": turn.prompt.messages})
 
     def adjust(self, status: int, error: bytes) -> bool:
         """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
@@ -189,26 +186,33 @@ class _Attempt:
             self.refuses_user = True
             return True
         is_overflow = status == 413 or mentions_overflow(error)
-        may_be_about_block = status in _INVALID or (status >= 500 and is_overflow)
-        if not may_be_about_block or not self.turn.quotes:
+        may_be_about_prompt = status in _INVALID or (status >= 500 and is_overflow)
+        self._refusals += 1
+        if not may_be_about_prompt or self._refusals > REFUSALS_MAX:
+            return False
+        turn = self.turn
+        draft, refused = turn.draft, turn.prompt
+        turn.assemble(self._smaller(error) if is_overflow else draft._replace(is_plain=True))
+        if turn.prompt.messages == refused.messages:
+            turn.assemble(draft)
             return False
         self.has_overflowed |= is_overflow
-        self._shrink(error)
         return True
 
     def _is_about_user_field(self, error: bytes) -> bool:
         has_field = not self.refuses_user and any(name in self.turn.request.fields for name in USER_FIELDS)
         return has_field and bool(_USER_FIELD.search(error) and _UNKNOWN_FIELD.search(error))
 
-    def _shrink(self, error: bytes) -> None:
-        """The second attempt has the block that should fit, and the third has none."""
+    def _smaller(self, error: bytes) -> Draft:
+        """A client's transcript first gets the block that should fit, and then none. Only then does it lose turns of its own."""
         turn = self.turn
-        block_bytes = _block_bytes(turn)
-        own_bytes = _own_bytes(turn)
-        if self.limit_bytes is not None:
-            turn.quote(0)
-            self.limit_bytes = int(own_bytes * MARGIN)
-            return
-        estimated_bytes = estimate(error, own_bytes + block_bytes, turn.request.max_tokens)
-        self.limit_bytes = estimated_bytes or int(own_bytes * MARGIN)
-        turn.quote(_room_within(turn, self.limit_bytes, block_bytes))
+        draft, prompt = turn.draft, turn.prompt
+        estimated_bytes = estimate(error, prompt.size, turn.request.max_tokens)
+        if prompt.quotes and not prompt.turns:
+            bare_bytes = int((prompt.size - len(prompt.block.encode())) * MARGIN)
+            if self.has_overflowed:
+                return draft._replace(window=draft.window.within(bare_bytes), is_plain=True)
+            return draft._replace(window=draft.window.within(estimated_bytes or bare_bytes))
+        window = draft.window.within(estimated_bytes or int(prompt.size * GUESSED_SHARE))
+        is_transcript = not prompt.turns and turn.unstored_reason != BACKGROUND and turn.request.has_earlier_turn
+        return draft._replace(window=window._replace(makes_room=True), is_plain=False) if is_transcript else draft._replace(window=window)

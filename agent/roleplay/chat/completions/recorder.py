@@ -11,6 +11,7 @@ from agent.core.json_depth import is_deeper
 from agent.documents.crdt.editor import VALUE_DEPTH_MAX
 from agent.roleplay.chat.completions.model_output import ModelOutput
 from agent.roleplay.chat.conversations.payloads import storable_payload
+from agent.roleplay.chat.personas.model import TOLD, Metadata
 from agent.roleplay.chat.transcripts.messages import ASSISTANT
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.roleplay.chat.turns.model import OpenReply
@@ -36,6 +37,7 @@ def _tool_part(call: dict[str, Any]) -> dict[str, Any]:
 class Recorder:
     def __init__(self, calls: PersonaCalls) -> None:
         self.output = ModelOutput()
+        self.told: Metadata = {}
         self._loop = asyncio.get_running_loop()
         self.stopped: asyncio.Future[None] = self._loop.create_future()
         """Done when a participant has stopped or deleted the reply."""
@@ -90,7 +92,7 @@ class Recorder:
 
     async def _write(self, tokens: dict[str, Any], reply: dict[str, str]) -> Page:
         try:
-            response: Page = decode(await self._calls.call("replies.write", tokens, conversation=self._conversation, **reply))
+            response = await self._calls.write_reply(self._conversation, tokens, reply)
         except ApiError as error:
             if error.status == 404:
                 self._on_stopped()
@@ -120,8 +122,7 @@ class Recorder:
 
     async def _delete(self, reply: OpenReply) -> None:
         """Delete an empty reply, but not the version that a retry has added to it meanwhile."""
-        version = {"id": reply.id, "alternative": reply.alternative}
-        await self._calls.call("conversations.delete_message", conversation=self._conversation, or_message="true", **version)
+        await self._calls.delete_version(self._conversation, reply.id, reply.alternative, or_message=True)
 
     async def _is_only_version(self, reply: OpenReply) -> bool:
         latest = await self._calls.history(self._conversation, 1)
@@ -147,4 +148,4 @@ class Recorder:
                     await self._delete(reply)
             return
         end = writer.finish if self.output.is_complete else writer.interrupt
-        await end(payload=payload, metadata=reply.metadata | self.output.metadata)
+        await end(payload=payload, metadata=reply.metadata | self.output.metadata | ({TOLD: self.told} if self.told else {}))

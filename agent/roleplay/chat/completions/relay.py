@@ -22,7 +22,10 @@ from agent.runtime.api.errors import ApiError
 
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
-_EXPOSED: Final = b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Shed, Pilotfish-Skipped, Pilotfish-Stored, X-Request-Id\r\n"
+_EXPOSED: Final = (
+    b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Pins-Left-Out, Pilotfish-Shed, "
+    b"Pilotfish-Skipped, Pilotfish-Stored, X-Request-Id\r\n"
+)
 _STREAM_FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n"
 
 
@@ -109,6 +112,8 @@ def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
         headers.append((b"Pilotfish-Shed", turn.start.shed.encode()))
     if turn.start.skipped:
         headers.append((b"Pilotfish-Skipped", b"%d" % turn.start.skipped))
+    if turn.prompt.pins_left_out:
+        headers.append((b"Pilotfish-Pins-Left-Out", b"%d" % turn.prompt.pins_left_out))
     if turn.conversation:
         headers.append((b"Pilotfish-Chat", quote(turn.conversation, safe="/@:").encode()))
     return b"".join(b"%b: %b\r\n" % header for header in headers) + _EXPOSED
@@ -160,8 +165,9 @@ async def has_events(response: LocalRequest) -> bool:
 
 
 async def read_start(response: LocalRequest, turn: Turn) -> bytes:
-    """A stream's first bytes, if they could be a refusal of the block. Raises ResponseError."""
-    return await response.peek() if turn.quotes else b""
+    """A stream's first bytes, if they could be a refusal of a prompt that can be made smaller. Raises ResponseError."""
+    can_shrink = turn.prompt.quotes or turn.prompt.turns or turn.request.has_earlier_turn
+    return await response.peek() if can_shrink else b""
 
 
 async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_id: str, stall_s: float) -> None:

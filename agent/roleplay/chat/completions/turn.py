@@ -1,19 +1,24 @@
-"""Begins a model call's turn at the owner, and has its reply recorded. A storage failure fails the call only if the turn would be lost."""
+"""The state of one turn through the completions endpoint. A storage failure fails the call only if the turn would be lost."""
 
 import asyncio
 from typing import Final, Literal
 
 from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.characters.catalog import Character
-from agent.roleplay.chat.completions import prompt
-from agent.roleplay.chat.completions.caller import Caller, Recall
+from agent.roleplay.chat.completions.caller import Caller
 from agent.roleplay.chat.completions.recorder import Recorder
 from agent.roleplay.chat.completions.request import CompletionRequest
-from agent.roleplay.chat.personas.context_model import Context
-from agent.roleplay.chat.transcripts.messages import GENERATED_BY, NOTES
-from agent.roleplay.chat.turns.begin import PATIENCE_SHARE, begin
+from agent.roleplay.chat.conversations.payloads import text_of
+from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
+from agent.roleplay.chat.prompts import told
+from agent.roleplay.chat.prompts.assemble import Assembled, Draft
+from agent.roleplay.chat.prompts.history import Cast
+from agent.roleplay.chat.prompts.instructions import has_own_character
+from agent.roleplay.chat.prompts.window import Window
+from agent.roleplay.chat.transcripts.messages import GENERATED_BY, NOTES, USER
+from agent.roleplay.chat.turns.begin import begin
 from agent.roleplay.chat.turns.calls import PersonaCalls
-from agent.roleplay.chat.turns.model import CAUSE_DELETED, OVERLOADED, TurnRequest, TurnStart
+from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, PATIENCE_SHARE, TurnRequest, TurnStart
 from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 from pilotfish.errors import SidecarError
@@ -30,24 +35,66 @@ _STORE: Final[dict[bool | None, Literal["unless_background", "always", "never"]]
 }
 
 
+def sends_only_newest(caller: Caller, request: CompletionRequest) -> bool:
+    """Whether the chat's earlier turns must come from storage. No later request could store this one either."""
+    return bool(caller.conversation) and not caller.keeps_history and not request.has_earlier_turn
+
+
+def request_for_owner(character: Character, caller: Caller, request: CompletionRequest, *, dry_run: bool) -> TurnRequest:
+    token = caller.token
+    questions = [message for message in request.messages if message["role"] == USER]
+    regenerates = caller.regenerates and request.is_lone_message and bool(questions)  # a transcript shows a regeneration itself
+    return TurnRequest(
+        caller.user,
+        question=text_of(questions[0]) if regenerates else None,
+        messages=[] if regenerates else request.messages,
+        conversation=caller.conversation,
+        story=caller.story,
+        remember=character.remembers,
+        metadata={GENERATED_BY: character.model, NOTES: {"device": caller.device}},
+        store=_STORE[caller.wants_storage],
+        dry_run=dry_run,
+        keeps_history=caller.keeps_history,
+        may_be_task=caller.keeps_history and request.is_lone_message and not request.is_streamed,
+        character="" if regenerates else character.card.name,
+        api_key_issued_at=token.issued_at if token is not None and token.grant.api_key else None,
+        regenerate=regenerates,
+    )
+
+
+def draft_of(character: Character, caller: Caller, request: CompletionRequest, window: Window, recall_bytes: int) -> Draft:
+    has_character = caller.wants_character
+    if has_character is None:
+        has_character = not has_own_character(request.messages, character.card)
+    return Draft(
+        character,
+        Cast(caller.user, character.persona, character.card.name, is_group=False),
+        request.messages,
+        window,
+        recall_bytes,
+        recall=caller.recall,
+        user_name=caller.display_name,
+        zone=time_zones.zone_of(caller.time_zone),
+        has_character=has_character,
+        encoded=request.raw_messages,
+    )
+
+
 class Turn:
-    def __init__(self, calls: PersonaCalls, character: Character, caller: Caller, request: CompletionRequest, budget_bytes: int) -> None:
-        self.character = character
+    def __init__(self, pipeline: Pipeline, calls: PersonaCalls, caller: Caller, request: CompletionRequest, admitted: Admitted) -> None:
+        self.character = admitted.draft.character
         self.caller = caller
         self.request = request
-        self.budget_bytes = 0 if caller.recall is Recall.NOTHING else budget_bytes
-        """The most that the block may have."""
-        self.dropped = 0
-        """How many of the first messages the model does not get, to make room for the block."""
-        self.quotes: list[prompt.Quote] = []
         self.start = TurnStart()
         """The owner's response, once the turn has begun."""
+        self.prompt = Assembled([], "", [], [], "", 0, 0)
+        """Once it has been assembled."""
         self.unstored_reason = ""
         """`BACKGROUND`, or the code of a storage error."""
         self.recorder = Recorder(calls.without_token())
+        self._pipeline = pipeline
+        self._admitted = admitted
         self._calls = calls
-        self._zone = time_zones.zone_of(caller.time_zone)
-        self._sources: list[list[prompt.Quote]] = []
         self._begun: asyncio.Future[ApiError | None] = asyncio.get_running_loop().create_future()
         self._reply_settled = asyncio.Event()
 
@@ -56,14 +103,8 @@ class Turn:
         return "" if self.unstored_reason else self.start.conversation
 
     @property
-    def system_prompt(self) -> str:
-        """Empty if the client has sent its own."""
-        return "" if self.request.has_instructions else self.character.system_prompt(self.caller.display_name)
-
-    @property
-    def may_never_be_resent(self) -> bool:
-        """A caller that names its chat may send only the newest message, so no later request could store this one."""
-        return bool(self.caller.conversation) and not self.caller.keeps_history and not self.request.has_earlier_turn
+    def draft(self) -> Draft:
+        return self._admitted.draft
 
     def refuse_if_unstored(self) -> None:
         """Raise ApiError (429) if a later attempt may store the turn."""
@@ -74,78 +115,52 @@ class Turn:
         """The value of the header Pilotfish-Stored."""
         return f"false; reason={self.unstored_reason}" if self.unstored_reason else "true"
 
-    def quote(self, budget_bytes: int) -> None:
-        """Choose the quotes for a block of this size."""
-        self.quotes = prompt.select(self._sources, budget_bytes)
+    def assemble(self, draft: Draft) -> None:
+        """A refusal of the model repeats this with another draft."""
+        self._admitted = self._admitted._replace(draft=draft)
+        self.prompt = self._pipeline.assemble(self._admitted, self.start.context, self.start.query)
+        self.recorder.told = told.record(self.prompt.quotes, self.prompt.turns)
 
-    def block(self) -> str:
-        """The text that precedes the user's last message."""
-        return prompt.render(self.quotes, self._zone)
+    def summarize(self) -> None:
+        if not self.unstored_reason:
+            self._pipeline.summarize(self._admitted, self.start.context, self.prompt)
 
     # -- before the model is called
 
-    async def begin(self, *, dry_run: bool = False) -> None:
+    async def begin(self) -> None:
         """Raises ApiError (401) for a revoked token."""
         try:
-            self.start = await self._begin_after_burst(self._turn_request(dry_run=dry_run))
+            self.start = await self._begin_after_burst()
         except ApiError as error:
             if error.status == 401:
                 raise
             self.start = TurnStart(unstored_reason=error.code)
         self.unstored_reason = self.start.unstored_reason
-        self._sources = self._quotes_of(self.start.context)
-        self.quote(self.budget_bytes)
+        draft = self.draft._replace(conversation=self.start.conversation or self.caller.conversation)
+        is_task = self.unstored_reason == BACKGROUND and self.caller.wants_storage is not False
+        if is_task and self.request.has_instructions and not self.caller.wants_character:  # such as for the chat's title
+            draft = draft._replace(has_character=False)
+        self._admitted = self._admitted._replace(draft=draft)
 
-    def _turn_request(self, *, dry_run: bool) -> TurnRequest:
-        token = self.caller.token
-        return TurnRequest(
-            self.caller.user,
-            messages=self.request.messages,
-            conversation=self.caller.conversation,
-            story=self.caller.story,
-            remember=self.character.remembers,
-            bytes=self.budget_bytes,
-            metadata={GENERATED_BY: self.character.model, NOTES: {"device": self.caller.device}},
-            store=_STORE[self.caller.wants_storage],
-            dry_run=dry_run,
-            dropped=self.dropped,
-            keeps_history=self.caller.keeps_history,
-            may_be_task=self.caller.keeps_history and self.request.is_lone_message and not self.request.is_streamed,
-            character=self.character.card.name,
-            api_key_issued_at=token.issued_at if token is not None and token.grant.api_key else None,
-        )
-
-    async def _begin_after_burst(self, request: TurnRequest) -> TurnStart:
+    async def _begin_after_burst(self) -> TurnStart:
         """Queue once more if the owner has kept the turn waiting. It does that only in a burst: a lasting overload sheds sooner."""
         loop = asyncio.get_running_loop()
         asked_at = loop.time()
-        start = await self._begin_at_owner(request)
+        start = await self._begin_at_owner()
         has_waited_long = loop.time() - asked_at >= PATIENCE_SHARE * self._calls.timeout_s
         if start.unstored_reason == OVERLOADED and has_waited_long:
-            return await self._begin_at_owner(request)
+            return await self._begin_at_owner()
         return start
 
-    async def _begin_at_owner(self, request: TurnRequest) -> TurnStart:
+    async def _begin_at_owner(self) -> TurnStart:
+        _, request, history, _ = self._admitted
         if len(self.request.fields["messages"]) > FORWARDED_BYTES_MAX:
-            return await begin(self._calls, request)
+            return await begin(self._calls, request, history)
         try:
             async with asyncio.timeout(2 * PATIENCE_SHARE * self._calls.timeout_s):  # for its reads and its writes
-                return await self._calls.query(TurnStart, "turns.begin", request, **self._calls.zone_parameter())
+                return await self._calls.begin_turn(request, history)
         except TimeoutError:
             return TurnStart(unstored_reason="timeout")
-
-    def _quotes_of(self, context: Context) -> list[list[prompt.Quote]]:
-        """A client that sends a system prompt has its own copy of the card, and adds that lore itself."""
-        lore: list[prompt.Quote] = []
-        if not self.request.has_instructions and self.start.query:
-            card_lore = self.character.card.lore_for(self.start.query, self.caller.display_name)
-            lore += [prompt.quote_lore("card", text) for text in card_lore]
-        lore += [prompt.quote_lore(f"lore#{one.id}", one.content) for one in context.lore]
-        if self.caller.recall is not Recall.EVERYTHING:
-            return [lore]
-        memories = [prompt.quote_memory(f"memory#{one.id}", one.content) for one in context.memories]
-        passages = [prompt.quote_passage(passage, self.caller.user, self.character.persona, self._zone) for passage in context.passages]
-        return [lore, memories, passages]
 
     async def wait_begun(self) -> None:
         """Raises ApiError (401) for a revoked token."""

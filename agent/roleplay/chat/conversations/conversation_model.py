@@ -20,7 +20,16 @@ from agent.documents.crdt.render import MISSING, value_at
 from agent.roleplay.chat.conversations import branches, deleted_branches, deleted_messages, forgetting
 from agent.roleplay.chat.conversations.payloads import checked_payload, text_of
 from agent.roleplay.chat.conversations.stored_message import LEASE_S, STREAMING, Alternative, StoredMessage, merge_versions
-from agent.roleplay.chat.personas.model import METADATA_BYTES_MAX, ConversationEdit, MessageEdit, Metadata, NewMessage, Payload
+from agent.roleplay.chat.personas.model import (
+    METADATA_BYTES_MAX,
+    TOLD,
+    TOLD_BYTES_MAX,
+    ConversationEdit,
+    MessageEdit,
+    Metadata,
+    NewMessage,
+    Payload,
+)
 
 MESSAGES: Final = ("messages",)
 METADATA: Final = ("metadata",)
@@ -31,7 +40,10 @@ _POSITION: Final = re.compile(r"([0-7][0-9a-f]{15})([0-9a-f]{12,})")
 
 
 def checked_metadata(metadata: Metadata) -> Metadata:
-    if len(encode_value(metadata)) > METADATA_BYTES_MAX:
+    size = len(encode_value(metadata))
+    if size > METADATA_BYTES_MAX and TOLD in metadata:
+        size -= min(len(encode({TOLD: metadata[TOLD]})), TOLD_BYTES_MAX)
+    if size > METADATA_BYTES_MAX:
         raise EditError("too_large", f"metadata: expected at most {METADATA_BYTES_MAX} bytes of JSON")
     return metadata
 

@@ -28,7 +28,6 @@ from agent.roleplay.chat.conversations.listing import PAGE_MAX, ConversationList
 from agent.roleplay.chat.conversations.pruning import Pruner
 from agent.roleplay.chat.handlers.writes import ConversationWrite, Guard, MessageAddition, own_writer
 from agent.roleplay.chat.indexes import message_index
-from agent.roleplay.chat.indexes.message_cache import MessageCache
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, model
 from agent.roleplay.chat.personas.layout import ChatRequests
@@ -36,6 +35,7 @@ from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import check_owner, new_id, optional_user, persona_name, required_id
 from agent.roleplay.chat.personas.routing import user_in
 from agent.roleplay.chat.replies.live import Replies, ReplyKey
+from agent.roleplay.chat.search.searches import Searches
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.task_set import TaskSet
@@ -45,6 +45,8 @@ _MESSAGE_EDIT: Final = Decoder(model.MessageEdit)
 _CONVERSATION_EDIT: Final = Decoder(model.ConversationEdit)
 _IMPORT: Final = Decoder(model.MessageImport)
 _LAST_SEQUENCE: Final = 2**62
+INDEXING_SHARE: Final = 0.2
+"""Of an import's timeout."""
 INLINE_PAGE_MAX: Final = 256
 """A longer page is rendered on the storage thread, even if its chat is in memory."""
 
@@ -132,8 +134,9 @@ def _require_last(key: DocumentKey, message_id: str, replica: Replica) -> None:
 class ConversationApi:
     """Handles the routes that read and change conversations."""
 
-    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies, chats: MessageCache | None = None) -> None:
-        self._chats = chats
+    def __init__(self, requests: ChatRequests, scanner: Scanner, replies: Replies, searches: Searches | None = None) -> None:
+        self._chats = None if searches is None else searches.chats
+        self._search = None if searches is None else searches.messages
         self._requests = requests
         self._service = requests.service
         self._replies = replies
@@ -312,7 +315,15 @@ class ConversationApi:
         selection = Selection().add(MESSAGES, keys=keys, newest=1)
         write = ConversationWrite(key, edit, batch.user or "", selection, [leave_out_deleted])
         written = await self.commit_unless_late(call, write, users, writers, applies=lambda _: bool(wanted.messages or wanted.metadata))
+        if imported:
+            await self._index(key, call.plan.timeout_s * INDEXING_SHARE)
         return {"imported": imported, **written}
+
+    async def _index(self, key: DocumentKey, patience_s: float) -> None:
+        """An import waits for its search index, or the user's next turn would have to. A failure leaves it to that turn."""
+        if self._search is not None:
+            with suppress(ApiError, NotOwnerError, TimeoutError):
+                await asyncio.wait_for(self._search.segments([key], [], []), patience_s)
 
     async def _write_after_cause(self, call: Call, key: DocumentKey, write: Callable[[], Awaitable[Response]]) -> Response:
         """A reply or an alternative waits up to half the timeout for its cause to arrive from another replica."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -19,10 +20,10 @@ from agent.documents.keys import DocumentKey, check_name, persona_subject
 from agent.roleplay.chat.indexes import memory_model
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories, key_for_user
-from agent.roleplay.chat.personas import ids, model
+from agent.roleplay.chat.personas import feelings, ids, model
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.relationships import Relationships
-from agent.roleplay.chat.personas.request_names import new_id, persona_name, required_id
+from agent.roleplay.chat.personas.request_names import new_id, optional_user, persona_name, required_id
 from agent.roleplay.chat.personas.routing import user_in
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError, bad
@@ -39,11 +40,6 @@ def _checked(metadata: model.Metadata | None) -> model.Metadata | None:
     if len(encode(metadata)) > model.METADATA_BYTES_MAX:
         raise ApiError(413, "too_large", f"metadata: expected at most {model.METADATA_BYTES_MAX} bytes of JSON", NO)
     return metadata
-
-
-def _adjust(editor: Editor, group: tuple[str, ...], changes: dict[str, float]) -> None:
-    for name, delta in changes.items():
-        editor.increment((*group, name), delta, -1.0, 1.0)
 
 
 def _memory_key(persona: str, memory_id: str, user: str | None) -> DocumentKey:
@@ -76,7 +72,8 @@ class PersonaApi:
         key = self._memories_key(call, new.user)
         required = self._requests.requirement(call, key)
         memory_id = new.id or new_id(call)
-        memory = memory_model.Memory(memory_id, new.content, new.importance, time.time(), new.user, metadata=_checked(new.metadata))
+        learned_at = time.time() if new.time is None else new.time
+        memory = memory_model.Memory(memory_id, new.content, new.importance, learned_at, new.user, metadata=_checked(new.metadata))
         vector = memory_model.pack(new.embedding)
         is_new = new.id is None
         persona = persona_name(call)
@@ -152,11 +149,21 @@ class PersonaApi:
         return served.value, envelope(served, required)
 
     async def emotions(self, call: Call) -> Response:
-        emotions, response = await self._section(call, self._key(call), "emotions")
-        return {"emotions": emotions, **response}
+        user = optional_user(call)
+        key = feelings.key_of(self._key(call).id, user)
+        read = partial(self._service.inspect, key, partial(feelings.read, user=user))
+        required = self._requests.requirement(call, key)
+        served = await self._consistency.read(key, required, read)
+        return {"emotions": served.value.mood(time.time()), **envelope(served, required)}
 
     async def feel(self, call: Call) -> Response:
-        edit = partial(_adjust, group=("emotions",), changes=call.read_body(_EMOTIONS).changes)
+        change = call.read_body(_EMOTIONS)
+        user = check_name("subject", change.user) if change.user else ""
+        edit = partial(feelings.adjust, group=feelings.lasting_path(user), changes=change.changes)
+        if change.half_life_s is not None:
+            edit = partial(feelings.add_fading, user=user, changes=change.changes, half_life_s=change.half_life_s, now=time.time())
+        if user:
+            return await self._write_relationship(call, user, edit)
         return await self._requests.write(call, self._key(call), edit)
 
     async def relationships(self, call: Call) -> Response:
@@ -175,10 +182,12 @@ class PersonaApi:
 
     async def relate(self, call: Call) -> Response:
         change = call.read_body(_RELATIONSHIP)
-        persona = self._key(call).id
         user = check_name("subject", change.user)
+        return await self._write_relationship(call, user, partial(feelings.adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes))
+
+    async def _write_relationship(self, call: Call, user: str, edit: Callable[[Editor], None]) -> Response:
+        persona = self._key(call).id
         key = ids.relationship_key(persona, user)
         fence = Fence.of(self._requests, call.plan)
-        edit = partial(_adjust, group=(ids.RELATIONSHIPS, user), changes=change.changes)
         write = Write(edit, user, guard=partial(fence.check, [user, persona_subject(persona)]))
         return await fence.run(partial(self._requests.commit, call, key, write), self._requests.deadline(call))

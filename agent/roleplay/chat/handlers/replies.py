@@ -92,7 +92,7 @@ class ReplyApi:
                 raise _not_found(reply.key)
         has_attachments = bool(tokens.parts) or tokens.payload is not None or tokens.metadata is not None
         if tokens.run != reply.run:
-            if has_attachments:
+            if tokens.parts or tokens.payload is not None or (tokens.metadata or {}).keys() - {model.TOLD}:
                 raise ApiError(409, "conflict", "run: another writer has continued this reply", NO)
             return {"status": STOPPED}
         status = _status_of(reply.stored.version)

@@ -11,7 +11,7 @@ from agent.documents.keys import DocumentKey
 from agent.roleplay.chat import words
 from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, forgetting, recency
 from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
-from agent.roleplay.chat.indexes import memory_model, message_index, vector_rows
+from agent.roleplay.chat.indexes import memory_model, message_index, summary_rows, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
 from agent.roleplay.chat.personas import ids
 
@@ -77,6 +77,8 @@ class PersonaIndex(CollectionIndex[Replica]):
             self.memory_cache.on_update(replica, key, document)
         elif ids.conversation_name(key):
             branch_gaps.on_added(replica, key, added)
+            if removed:
+                summary_rows.drop_outdated(replica, key, document, removed)
             if change is not None and change.origin != replica.origin:
                 self.deleted_elsewhere.extend((key, deleted) for deleted in deleted_branches.begun_by(added))
             try:

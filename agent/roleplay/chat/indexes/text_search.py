@@ -12,6 +12,7 @@ from agent.documents.interface.scans import Row
 from agent.roleplay.chat import words
 from agent.roleplay.chat.indexes.memory_model import score
 from agent.roleplay.chat.indexes.ranking import Ranking
+from agent.roleplay.chat.personas.model import PINNED
 from agent.roleplay.chat.scoring import relevance
 from agent.roleplay.chat.scoring.relevance import Array, Occurrences, Scorer, Texts, numpy
 from agent.roleplay.chat.scoring.topics import Topic
@@ -145,6 +146,16 @@ class MemoryScan:
         keys = self._decoded_keys()
         ages = (ranking.now - keys["time"]).clip(min=0.0)
         return score(keys["importance"], ages, ranking.half_life) + _UNMATCHED_SCORE
+
+    def pinned(self, scores: Array) -> list[int]:
+        """The passing rows of pinned memories, by these scores and then the latest first."""
+        keys = self._decoded_keys()
+        rows = numpy.flatnonzero(keys["importance"] >= PINNED)
+        if not len(rows):
+            return []
+        rows = rows[self.passing()[rows]]
+        ordered: list[int] = rows[numpy.lexsort((keys["time"][rows], scores[rows]))][::-1].tolist()
+        return ordered
 
     def _scorer(self) -> tuple[Scorer, Array]:
         """Also returns each row's place in it, since it needs them by user and time."""

@@ -27,10 +27,11 @@ from agent.roleplay.chat.indexes.memory_model import Memory, StoredMemory
 from agent.roleplay.chat.indexes.persona_index import persona_index
 from agent.roleplay.chat.indexes.ranking import Ranking
 from agent.roleplay.chat.memories.writes import key_for_user, read_stored
-from agent.roleplay.chat.personas import ids
+from agent.roleplay.chat.personas import feelings, ids
 from agent.roleplay.chat.personas.context_model import ContextQuery
+from agent.roleplay.chat.personas.feelings import FeelingsCache
 from agent.roleplay.chat.personas.layout import ChatRequests
-from agent.roleplay.chat.personas.model import COLLECTION, Filter, RecallQuery
+from agent.roleplay.chat.personas.model import COLLECTION, PINNED, Filter, RecallQuery
 from agent.roleplay.chat.personas.stories import MEMORY_KEY
 from agent.roleplay.chat.scoring.meaning import Meaning, MeaningOf
 from agent.roleplay.chat.scoring.topics import topics_of
@@ -54,6 +55,8 @@ SIMILAR_FILTERED: Final = 10_000
 COMBINED_CANDIDATES: Final = 4
 """Such a recall scores this many times its limit from each index."""
 PAGE_ROWS: Final = 2000
+PINS_MAX: Final = 256
+"""Of a user's pinned facts, and of the pinned lore: how many a prompt can have."""
 EMPTY_USES_MAX: Final = 50_000
 """`EmptyScopes` starts again after this many look-ups, which bounds its memory."""
 
@@ -184,6 +187,11 @@ class PartQuery(Struct, frozen=True, array_like=True):
 class RecallPart(Struct, frozen=True, array_like=True):
     memories: list[Memory]
     version: dict[str, int]
+    pins: list[Memory] = []
+    """This field and the later ones are only for a prompt."""
+    more_pins: int = 0
+    mood: dict[str, float] = {}
+    relationship: dict[str, float] = {}
 
 
 class Candidates(NamedTuple):
@@ -191,6 +199,8 @@ class Candidates(NamedTuple):
     """The IDs of the documents that may hold the best memories."""
     text_scores: dict[str, float]
     """By document."""
+    pins: tuple[str, ...] = ()
+    """The documents of the pinned memories, the most relevant first."""
 
 
 _NO_MEMORIES: Final = Candidates([], {})
@@ -212,6 +222,28 @@ def _best(memories: Iterable[Memory], limit: int) -> list[Memory]:
     return sorted(memories, key=lambda memory: (memory.score, memory.time, memory.id), reverse=True)[:limit]
 
 
+def _latest(memories: Iterable[Memory]) -> list[Memory]:
+    """A memory is in two places while it moves between cells, and after two regions have given it to different users."""
+    latest: dict[str, Memory] = {}
+    for memory in memories:
+        if memory.time >= latest.get(memory.id, memory).time:
+            latest[memory.id] = memory
+    return list(latest.values())
+
+
+def _merged(parts: list[RecallPart], whole: PartQuery) -> RecallPart:
+    memories = _latest(memory for part in parts for memory in part.memories if whole.memory_id in (None, memory.id))
+    pins = _latest(pin for part in parts for pin in part.pins)
+    return RecallPart(
+        memories=_best(memories, whole.limit),
+        version=merge(*(part.version for part in parts)),
+        pins=sorted(pins, key=lambda pin: pin.user is None),
+        more_pins=sum(part.more_pins for part in parts),
+        mood=feelings.added(*(part.mood for part in parts)),
+        relationship=feelings.added(*(part.relationship for part in parts)),
+    )
+
+
 def _users_of(query: RecallQuery) -> list[str]:
     if query.user is None:
         return [LORE]
@@ -227,6 +259,7 @@ class Recall:
         self._scanner = scanner
         self._index_scans = IndexScans(requests, scanner)
         self._empty = EmptyScopes(requests.service)
+        self._feelings = FeelingsCache(requests.service)
         self._qdrant = qdrant
         requests.forwarder.handle(_RECALL, self._part)
 
@@ -239,35 +272,44 @@ class Recall:
         whole = replace(whole, memory_id=query.id)
         if query.query and not query.embedding:
             whole = replace(whole, meaning=await self._meaning_of([query.query]))
-        return await self._gather(whole, deadline)
+        found = await self._gather(whole, deadline)
+        return Versioned(found.memories, found.version)
 
-    async def for_prompt(self, persona: str, query: ContextQuery, meaning: Meaning | None, limit: int, deadline: float) -> list[Memory]:
-        """Return the user's memories and the lore that deserve a place in a prompt of this story.
+    async def for_prompt(self, persona: str, query: ContextQuery, meaning: Meaning | None, limit: int, deadline: float) -> RecallPart:
+        """Return the feelings, and the user's memories and the lore that deserve a place in a prompt of this story.
 
         The index finds a story's memories only by its name. So when those of another story take
         places, the ranking is repeated without that story.
         """
-        users = [LORE] if query.user == MANAGER_USER else [query.user, LORE]
+        users = [LORE] if query.shared or query.user == MANAGER_USER else [query.user, LORE]
         whole = PartQuery(persona, users, b"", limit, time.time(), query.query, {}, is_for_prompt=True, meaning=meaning)
         while limit:
-            found = (await self._gather(whole, deadline)).value
-            others = {str((one.metadata or {})[MEMORY_KEY]) for one in found if not query.includes_memory(one.metadata)}
+            found = await self._gather(whole, deadline)
+            foreign = [one for one in found.memories + found.pins if not query.includes_memory(one.metadata)]
+            others = {str((one.metadata or {})[MEMORY_KEY]) for one in foreign}
             if others.issubset(whole.other_stories):
-                return [one for one in found if query.includes_memory(one.metadata)]
+                memories = [one for one in found.memories if query.includes_memory(one.metadata)]
+                return replace(found, memories=memories, pins=[one for one in found.pins if query.includes_memory(one.metadata)])
             whole = replace(whole, other_stories=sorted(others.union(whole.other_stories)))
-        return []
+        return RecallPart([], {})
 
-    async def _gather(self, whole: PartQuery, deadline: float) -> Versioned[list[Memory]]:
+    async def _gather(self, whole: PartQuery, deadline: float) -> RecallPart:
         partitions = {ids.home_partition(user or whole.persona) for user in whole.users}
         parts = await self._requests.gather(partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
-        # A memory is in two places while it moves between cells, and after two regions have given it to different users.
-        by_time = [memory for part in parts for memory in part.memories if whole.memory_id in (None, memory.id)]
-        by_time.sort(key=lambda memory: memory.time)
-        latest = {memory.id: memory for memory in by_time}
-        version = merge(*(part.version for part in parts))
-        return Versioned(_best(latest.values(), whole.limit), version)
+        return _merged(parts, whole)
 
     async def _part(self, query: PartQuery, peer: str) -> RecallPart:
+        part = await self._memories_here(query)
+        if not query.is_for_prompt:
+            return part
+        users = [user for user in query.users if ids.home_partition(user or query.persona) in query.partitions]
+        felt = [await self._feelings.get(query.persona, user) for user in users]
+        if not any(map(any, felt)):
+            return part
+        mood = feelings.added(*(one.mood(query.now) for one in felt))
+        return replace(part, mood=mood, relationship=feelings.added(*(one.relationship for one in felt)))
+
+    async def _memories_here(self, query: PartQuery) -> RecallPart:
         service = self._service
         empty_users = [self._empty.users(partition, query.persona) for partition in query.partitions]
         users = [user for user in query.users if not (query.is_for_prompt and all(user in empty for empty in empty_users))]
@@ -275,6 +317,8 @@ class Recall:
             return RecallPart([], self._heads(query.partitions))
         rankings = [Ranking(query.persona, user, query.now, self._config.half_life) for user in users]
         names: list[str] = []
+        pinned: list[str] = []
+        more_pins = 0
         text_scores: dict[str, float] = {}
         must_scan = query.text is not None or bool(query.where)
         is_indexed = must_scan and await self._is_indexed(query.partitions)
@@ -288,7 +332,9 @@ class Recall:
                     empty.add(ranking.user)
             names += candidates.documents
             text_scores |= candidates.text_scores
-        keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names)]
+            pinned += candidates.pins[:PINS_MAX]
+            more_pins += len(candidates.pins[PINS_MAX:])
+        keys = [DocumentKey(COLLECTION, name) for name in dict.fromkeys(names + pinned)]
         own = await service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
         found = [stored for memories in own.value for stored in memories]
         found.sort(key=lambda stored: stored.entry.order())
@@ -304,7 +350,8 @@ class Recall:
         else:
             scored = [replace(stored.memory, score=rankings[0].score(stored.memory)) for stored in wanted]
         version = merge(self._heads(query.partitions), own.version)
-        return RecallPart(_best(scored, query.limit), version)
+        by_document = {stored.key.id: stored.memory for stored in wanted if stored.memory.importance >= PINNED}
+        return RecallPart(_best(scored, query.limit), version, [by_document[name] for name in pinned if name in by_document], more_pins)
 
     def _heads(self, partitions: list[int]) -> dict[str, int]:
         """A recall also depends on the memories that it does not return."""
@@ -356,7 +403,8 @@ class Recall:
             best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
             passing = set(compress(scan.names, passes)) if query.where else None
             text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
-            return Candidates(list(best), text_scores), passing
+            pins = tuple(scan.names[row] for row in scan.pinned(scores)) if query.is_for_prompt else ()
+            return Candidates(list(best), text_scores, pins), passing
 
         candidates, passing = await asyncio.to_thread(choose)
         if query.vector:

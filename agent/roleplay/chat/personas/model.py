@@ -14,6 +14,12 @@ CONTENT_LENGTH_MAX: Final = 65_536
 MESSAGE_LENGTH_MAX: Final = 1_000_000
 METADATA_BYTES_MAX: Final = 16 * 1024
 IMPORT_MESSAGES_MAX: Final = 200
+PINNED: Final = 1.0
+"""The importance of a memory that is in every prompt."""
+TOLD: Final = "told"
+"""The metadata key of the IDs of what a reply's prompt had."""
+TOLD_BYTES_MAX: Final = 8 * 1024
+"""They do not count against the metadata's limit."""
 
 Name = Annotated[str, Meta(min_length=1, max_length=200)]
 Content = Annotated[str, Meta(max_length=CONTENT_LENGTH_MAX)]
@@ -34,6 +40,8 @@ class NewMemory(Struct, frozen=True, forbid_unknown_fields=True):
     user: ForBrowsers[Name | None] = None
     """Whom it is about. Required, except with the parameter `lore`, or with the `id` of a user's memory, which keeps its user."""
     metadata: ForBrowsers[Metadata | None] = None
+    time: ForBrowsers[Annotated[float, Meta(ge=0, le=1e11)] | None] = None
+    """When it was learned, in Unix seconds. The default is now."""
 
 
 class RecallQuery(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -61,6 +69,10 @@ class MemorySelection(Struct, frozen=True, forbid_unknown_fields=True):
 
 class EmotionChange(Struct, frozen=True, forbid_unknown_fields=True):
     changes: Deltas
+    user: Name | UnsetType = UNSET
+    """The user in whose prompts the mood appears. Without one, it is in every user's."""
+    half_life_s: Annotated[float, Meta(gt=0, le=1e11)] | None = None
+    """Makes the changes fade."""
 
 
 class RelationshipChange(Struct, frozen=True, forbid_unknown_fields=True):

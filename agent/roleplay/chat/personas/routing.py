@@ -24,11 +24,6 @@ def user_in(name: str) -> str:
     return user if slash else ""
 
 
-def no_user(call: Call) -> str:
-    """For what concerns only the persona, such as its emotions."""
-    return ""
-
-
 def conversation_or_user_in_body(call: Call) -> str:
     try:
         addressed = _decode_addressed(call.body)

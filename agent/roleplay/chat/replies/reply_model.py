@@ -21,7 +21,7 @@ from agent.roleplay.chat.conversations.stored_message import (
     StoredMessage,
     merge_versions,
 )
-from agent.roleplay.chat.personas.model import Part, ReplyTokens
+from agent.roleplay.chat.personas.model import TOLD, Part, ReplyTokens
 from pilotfish.parts import joined, last_pieces, length_of
 
 PARTS_BYTES_MAX: Final = 2 * 1024 * 1024
@@ -106,7 +106,8 @@ def ended(version: Alternative, output: Output, last: ReplyTokens) -> Alternativ
     if version.status != STOPPED:
         version = replace(version, status=UNSET if last.end == "complete" else INTERRUPTED)
     if last.metadata is not None:
-        version = replace(version, metadata=forgetting.with_traces(last.metadata, version))
+        told = {TOLD: version.metadata[TOLD]} if TOLD in version.metadata else {}
+        version = replace(version, metadata=told | forgetting.with_traces(last.metadata, version))
     if last.payload is not None:
         version = replace(version, payload=last.payload)
     return _closed(version)

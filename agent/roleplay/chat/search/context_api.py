@@ -17,14 +17,14 @@ from agent.documents.interface.routes import Response
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import guard_of
 from agent.documents.keys import DocumentKey, check_name
-from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.chat import time_zones
+from agent.roleplay.chat.indexes.memory_model import Memory
 from agent.roleplay.chat.indexes.packed_chat import UnpackedBlocks
 from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Fact, Passage, Search, SimilarChat
+from agent.roleplay.chat.personas.context_model import MEMORY_BYTES, Context, ContextQuery, Fact, Passage, Pin, Search, SimilarChat
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import persona_name
@@ -45,8 +45,7 @@ if TYPE_CHECKING:
     from agent.roleplay.chat.search.later_mentions import Statement
     from agent.roleplay.chat.search.postings import Hit
 
-MEMORY_BYTES: Final = 80
-"""The size of a short memory, which determines how many are recalled."""
+PINS_BYTES_MAX: Final = 128_000
 BACKGROUND_SHARE: Final = 0.25
 """Of the passages' budget: the most that goes to messages which match no word of the query."""
 INLINE_LENGTH_MAX: Final = 1000
@@ -165,6 +164,23 @@ async def _topics(query: ContextQuery) -> list[Topic]:
     return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
 
 
+def _scope_of(persona: str, query: ContextQuery) -> Scope:
+    """The conversations whose index a query searches. `ContextQuery.includes` narrows them."""
+    if query.shared:
+        return Scope.around(ids.conversation_key(persona, query.conversation))[-1]
+    return Scope.of_user(ids.home_partition(query.user), persona, query.user)
+
+
+def _first_pins(memories: list[Memory]) -> list[Pin]:
+    pins = []
+    room = PINS_BYTES_MAX
+    for one in memories:
+        if len(one.content) <= room:
+            pins.append(Pin(one.id, one.content, one.time, one.user is None))
+            room -= len(one.content)
+    return pins
+
+
 type Lookalikes = Callable[[list[DocumentKey]], Awaitable[set[DocumentKey]]]
 
 
@@ -193,7 +209,7 @@ class ContextApi:
     async def gather(self, call: Call) -> Response:
         query = await self._checked(call, call.read_body(_QUERY))
         read = partial(self._read, persona_name(call), query, self._time_zone(call), self._requests.deadline(call))
-        return asdict(await self._at_level(call, query.user, read))
+        return asdict(await self._at_level(call, query, read))
 
     async def open(self, call: Call, query: ContextQuery) -> Search:
         """Begin a search at the user's owner, and leave the ranking for later.
@@ -202,8 +218,7 @@ class ContextApi:
         """
         persona = persona_name(call)
         query = await self._checked(call, query)
-        scope = Scope.of_user(ids.home_partition(query.user), persona, query.user)
-        snapshot = await self._at_level(call, query.user, partial(self._snapshot, scope, query))
+        snapshot = await self._at_level(call, query, partial(self._snapshot, _scope_of(persona, query), query))
         recall = partial(self._read, persona, time_zone=self._time_zone(call), deadline=self._requests.deadline(call), snapshot=snapshot)
         return Search(await self._similar_chats(snapshot, query), recall)
 
@@ -218,17 +233,18 @@ class ContextApi:
             raise bad("conversation", "", 'a conversation, since `remember` is "chat"')
         persona = persona_name(call)
         if query.bytes:
-            reach = query.remember or await self._reach_of(persona, query.user)
+            reach = query.remember or await self._reach_of(query.speaker or persona, query.user)
             query = replace(query, remember=reach)
         return query
 
-    async def _at_level[T](self, call: Call, user: str, read: Callable[[], Awaitable[T]]) -> T:
+    async def _at_level[T](self, call: Call, query: ContextQuery, read: Callable[[], Awaitable[T]]) -> T:
         """Run a read once the user's token has been checked, and the consistency level is met."""
 
         async def versioned() -> Versioned[T]:
             return Versioned(await read(), {})
 
-        key = self._requests.locate(self._service.key(COLLECTION, ids.conversation_id(persona_name(call), user)))
+        home = check_name("conversation", query.conversation) if query.shared else query.user
+        key = self._requests.locate(self._service.key(COLLECTION, ids.conversation_id(persona_name(call), home)))
         if (guard := guard_of(call.plan)) is not None:
             await self._service.on_replica(key.partition, guard)
         required = self._requests.requirement(call, key)
@@ -243,16 +259,21 @@ class ContextApi:
                 vector_sets = await self._vector_sets(snapshot.scope, meaning)
                 return [Context(passages=await self._passages(snapshot, query, meaning, vector_sets, time_zone))]
             share_of = partial(ChatsQuery, persona, query, meaning=meaning, time_zone=time_zone)
-            return await self._requests.gather([partition_of(query.user)], _CHATS, share_of, deadline)
+            return await self._requests.gather([_scope_of(persona, query).partition], _CHATS, share_of, deadline)
 
-        recalling = self._recall.for_prompt(persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
-        memories, parts = await asyncio.gather(recalling, search_chats())
+        recalling = self._recall.for_prompt(query.speaker or persona, query, meaning, query.bytes // MEMORY_BYTES, deadline)
+        recalled, parts = await asyncio.gather(recalling, search_chats())
         fitted = partial(shortened, topics=topics, budget_bytes=query.bytes)
+        pins = _first_pins(recalled.pins)
         return Context(
-            lore=await fitted([Fact(one.id, one.content) for one in memories if one.user is None]),
-            memories=await fitted([Fact(one.id, one.content) for one in memories if one.user is not None]),
+            lore=await fitted([Fact(one.id, one.content) for one in recalled.memories if one.user is None]),
+            memories=await fitted([Fact(one.id, one.content, one.time) for one in recalled.memories if one.user is not None]),
             passages=[passage for part in parts for passage in part.passages],
             chats=[chat for part in parts for chat in part.chats],
+            pins=pins,
+            more_pins=recalled.more_pins + len(recalled.pins) - len(pins),
+            mood=recalled.mood,
+            relationship=recalled.relationship,
         )
 
     # -- this agent's partitions
@@ -260,10 +281,9 @@ class ContextApi:
     async def _search_here(self, request: ChatsQuery, peer: str) -> Context:
         """Searches the conversations named `USER/…`. A request that asks for nothing only brings its conversation's index up to date."""
         query = request.query
-        (partition,) = request.partitions
-        scope = Scope.of_user(partition, request.persona, query.user)
+        scope = _scope_of(request.persona, query)
         if not (query.bytes or query.fingerprints):
-            if query.conversation:
+            if query.conversation and not query.shared:
                 await self._words.index_changes(scope, query.conversation.removeprefix(f"{query.user}/"))
             return Context()
         snapshot, vector_sets = await asyncio.gather(self._snapshot(scope, query), self._vector_sets(scope, request.meaning))
@@ -320,7 +340,7 @@ class ContextApi:
 
     async def _quotable(self, corpus: Corpus, query: ContextQuery) -> Corpus:
         """Return the chats that the prompt may quote."""
-        is_outside_stories = query.bytes and not query.story and query.remember in (None, "story")
+        is_outside_stories = query.bytes and not (query.story or query.shared or query.speaker) and query.remember in (None, "story")
         lookalikes = await self._lookalikes(corpus.keys) if self._lookalikes and is_outside_stories else set()
         return corpus.only(lambda key: query.includes(ids.conversation_name(key)) or key in lookalikes)
 

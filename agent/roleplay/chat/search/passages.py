@@ -6,7 +6,7 @@ from typing import Final
 
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import ContextQuery
-from agent.roleplay.chat.scoring import relevance, vectors
+from agent.roleplay.chat.scoring import early_statements, relevance, vectors
 from agent.roleplay.chat.scoring.meaning import Meaning
 from agent.roleplay.chat.scoring.periods import Period
 from agent.roleplay.chat.scoring.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
@@ -70,7 +70,9 @@ def _ranking(corpus: Corpus, topic: Topic, closeness: Array | None, in_prompt: A
     is_in_prompt[in_prompt] = True
     scores[is_in_prompt[numbers] | (corpus.messages["bytes"][numbers] == 0)] = 0.0
     best: list[int] = numbers[relevance.best_first(scores, CANDIDATES_MAX)].tolist()
-    return best
+    is_counted = numpy.isin(found.terms, [word.stems[0] for word in words]) & ~is_in_prompt[found.texts]
+    messages = corpus.messages
+    return early_statements.promoted(best, found.terms[is_counted], found.texts[is_counted], messages["time"], messages["traits"])
 
 
 def _closeness(corpus: Corpus, query: ContextQuery, vector_sets: list[VectorSet], vector: Array) -> Array:

@@ -1,9 +1,9 @@
-"""Serves `POST /v1/personas/NAME/turns` at the owner of the user's partition."""
+"""Serves `POST /v1/personas/NAME/turns` and `context` at the owner of the conversation's partition."""
 
 import asyncio
 import time
 from collections.abc import Awaitable
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.json import Decoder
 from msgspec.structs import asdict, replace
@@ -20,8 +20,9 @@ from agent.roleplay.chat.conversations import importing
 from agent.roleplay.chat.conversations.conversation_model import LEASE_FIELD, render
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.handlers.conversations import ConversationApi, conversation_key
+from agent.roleplay.chat.handlers.summaries import SummaryApi
 from agent.roleplay.chat.handlers.writes import ConversationWrite
-from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Search
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Search, Summary
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import MessageImport, NewMessage
 from agent.roleplay.chat.personas.request_names import persona_name
@@ -30,7 +31,7 @@ from agent.roleplay.chat.replies.live import Replies, ReplyKey
 from agent.roleplay.chat.search.context_api import ContextApi
 from agent.roleplay.chat.turns.begin import begin, turn_away
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller, read_message
-from agent.roleplay.chat.turns.model import TurnRequest
+from agent.roleplay.chat.turns.model import HISTORY_BYTES_MAX, HistoryWanted, TurnRequest, TurnStart, turn_for_context
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER
@@ -56,14 +57,27 @@ async def _unless_interrupted[T](work: Awaitable[T]) -> T | None:
         return None
 
 
-class _OwnerCalls(PersonaCalls):
+class _Parts(NamedTuple):
+    routes: RouteCaller
+    requests: ChatRequests
+    conversations: ConversationApi
+    replies: Replies
+    context: ContextApi
+    summaries: SummaryApi
+
+
+def _history_wanted(call: Call) -> HistoryWanted:
+    return HistoryWanted(call.plan.number("history", 0, HISTORY_BYTES_MAX), call.plan.flag("summary"))
+
+
+class OwnerCalls(PersonaCalls):
     """Runs a turn's operations in the session of its request, and at its consistency level."""
 
-    def __init__(
-        self, routes: RouteCaller, requests: ChatRequests, conversations: ConversationApi, replies: Replies, context: ContextApi, call: Call
-    ) -> None:
+    def __init__(self, parts: _Parts, call: Call) -> None:
         plan = call.plan
-        super().__init__(routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s, plan.sender.idempotency)
+        super().__init__(
+            parts.routes, persona_name(call), plan.parameters.get(TOKEN_PARAMETER, b""), plan.timeout_s, plan.sender.idempotency
+        )
         self.shared_parameters |= {name: value for name, value in plan.parameters.items() if name in _CONSISTENCY_NAMES}
         self.shared_parameters |= Start.of(plan).parameters()
         self.time_zone = time_zones.checked("time_zone", plan.text("time_zone"))
@@ -71,11 +85,12 @@ class _OwnerCalls(PersonaCalls):
         """False while other turns wait, which gain more from a shared commit."""
         self.written: Response = {}
         """What the response reports about the turn's write."""
-        self._requests = requests
-        self._conversations = conversations
-        self._replies = replies
+        self._requests = parts.requests
+        self._conversations = parts.conversations
+        self._replies = parts.replies
+        self._context = parts.context
+        self._summaries = parts.summaries
         self._call = call
-        self._context = context
         self._has_snapshot = False
         self._recalling: asyncio.Task[None] | None = None
 
@@ -107,12 +122,19 @@ class _OwnerCalls(PersonaCalls):
             await self._wait_for_recall()
         return await super().call(handler, body, name=name, **parameters)
 
-    async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
-        latest = await _unless_interrupted(self._conversations.latest_in_memory(self._call, conversation, limit))
+    async def history(self, conversation: str, limit: int, before: str = "") -> list[StoredMessage]:
+        latest = None if before else await _unless_interrupted(self._conversations.latest_in_memory(self._call, conversation, limit))
         if latest is None:
-            return await super().history(conversation, limit)
+            return await super().history(conversation, limit, before)
         values = [entry.value if entry.value.find(LEASE_FIELD) < 0 else render([entry]) for entry in latest]
         return list(map(read_message, values))
+
+    async def summary(self, conversation: str) -> Summary | None:
+        return await _unless_interrupted(self._summaries.latest(conversation_key(self._requests, self._call, conversation)))
+
+    async def add_reply(self, reply: NewMessage) -> None:
+        written = await self.query(Response, "conversations.add_message", reply)
+        self.written.update((name, value) for name, value in written.items() if name in TurnStart.__struct_fields__)
 
     async def add_turn(self, batch: MessageImport, reply: NewMessage) -> None:
         """In one change."""
@@ -146,31 +168,41 @@ class TurnApi:
         conversations: ConversationApi,
         replies: Replies,
         context: ContextApi,
+        summaries: SummaryApi,
         admission: Admission,
         routes: RouteCaller,
         reach_of: ReachOf = default_reach,
     ) -> None:
         self._reach_of = reach_of
-        self._requests = requests
-        self._conversations = conversations
-        self._replies = replies
-        self._context = context
+        self._parts = _Parts(routes, requests, conversations, replies, context, summaries)
         self._admission = admission
-        self._routes = routes
+
+    async def _with_reach(self, persona: str, request: TurnRequest) -> TurnRequest:
+        if request.remember is not None or not request.bytes:
+            return request
+        return replace(request, remember=await self._reach_of(request.speaker or persona, request.user))
+
+    async def gather(self, call: Call) -> Response:
+        """With `history`, the context is that of a turn which stores nothing."""
+        history = _history_wanted(call)
+        if not history.size:
+            return await self._parts.context.gather(call)
+        calls = OwnerCalls(self._parts, call)
+        request = await self._with_reach(calls.persona, turn_for_context(call))
+        return asdict((await begin(calls, request, history)).context)
 
     async def begin(self, call: Call) -> Response:
-        calls = _OwnerCalls(self._routes, self._requests, self._conversations, self._replies, self._context, call)
+        calls = OwnerCalls(self._parts, call)
         request = call.read_body(_REQUEST)
-        recall_share = PROMPT_RECALL_SHARE if request.question is None else QUESTION_RECALL_SHARE
+        recall_share = PROMPT_RECALL_SHARE if request.messages else QUESTION_RECALL_SHARE
         recall_until = asyncio.get_running_loop().time() + call.plan.timeout_s * recall_share
-        if request.remember is None and request.bytes:
-            request = replace(request, remember=await self._reach_of(calls.persona, request.user))
+        request = await self._with_reach(calls.persona, request)
         async with self._admission.turn(request.user, call.plan.timeout_s * QUEUE_SHARE) as shed:
             if shed is Shed.STORAGE:
                 return asdict(await turn_away(calls, request))
             if shed is Shed.RECALL:
                 request = replace(request, bytes=0)
             calls.is_urgent = not self._admission.waiting
-            start = await begin(calls, request, recall_until)
+            start = await begin(calls, request, _history_wanted(call), recall_until)
         start = replace(start, shed=start.shed or shed)
         return asdict(start) if start.reply is None else asdict(start) | calls.written

@@ -3,8 +3,6 @@
 import time
 from typing import Any, Final
 
-from msgspec import Struct
-
 from agent.documents.stored_names import REVOKED_API_KEYS
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.runtime.api.errors import NO, ApiError
@@ -13,14 +11,10 @@ COLLECTION: Final = REVOKED_API_KEYS
 """A document's ID is its user, so an erasure removes it. The erasure then revokes the same keys."""
 
 
-class _Record(Struct):
-    value: dict[str, Any]
-
-
 async def revoke(calls: PersonaCalls, user: str) -> float:
     """Returns the Unix time up to which keys are revoked. Raises ApiError."""
     now = time.time()
-    await calls.call("documents.put", {"revoked_at": now}, name=f"{COLLECTION}/{user}")
+    await calls.put_document(f"{COLLECTION}/{user}", {"revoked_at": now})
     return now
 
 
@@ -28,11 +22,6 @@ async def refuse_revoked(calls: PersonaCalls, user: str, issued_at: float | None
     """`issued_at` is None without an API key. Raises ApiError, with the status 401 for a revoked key."""
     if issued_at is None:
         return
-    try:
-        record = await calls.query(_Record, "documents.get", name=f"{COLLECTION}/{user}")
-    except ApiError as error:
-        if error.code == "document_not_found":
-            return
-        raise
-    if issued_at <= record.value.get("revoked_at", 0):
+    record = await calls.document(dict[str, Any], f"{COLLECTION}/{user}")
+    if record is not None and issued_at <= record.get("revoked_at", 0):
         raise ApiError(401, "token_revoked", "the API key has been revoked", NO)

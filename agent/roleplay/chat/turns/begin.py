@@ -6,33 +6,44 @@ A backend sends its question only once, so that fails like any other write, and 
 """
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from itertools import dropwhile
+from math import inf
 from typing import Final
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
 from agent.roleplay.chat.admission import Shed
+from agent.roleplay.chat.conversations import lines
 from agent.roleplay.chat.conversations.payloads import check_messages
-from agent.roleplay.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Search
-from agent.roleplay.chat.personas.model import CONTENT_LENGTH_MAX, ImportedMessage, MessageImport
+from agent.roleplay.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX, Context, ContextQuery, Passage, Recent, Search
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.transcripts import side_calls
+from agent.roleplay.chat.transcripts import retries, side_calls
 from agent.roleplay.chat.transcripts.closings import Purpose
+from agent.roleplay.chat.transcripts.continuation import Continuation
 from agent.roleplay.chat.transcripts.messages import ASSISTANT
 from agent.roleplay.chat.transcripts.prompts import Prompt, read_prompt
 from agent.roleplay.chat.transcripts.wording import lines_of
 from agent.roleplay.chat.turns import api_keys, writer
 from agent.roleplay.chat.turns.calls import PersonaCalls
-from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, OpenReply, TurnRequest, TurnStart
+from agent.roleplay.chat.turns.model import (
+    BACKGROUND,
+    CAUSE_DELETED,
+    NO_HISTORY,
+    OVERLOADED,
+    PATIENCE_SHARE,
+    HistoryWanted,
+    OpenReply,
+    TurnRequest,
+    TurnStart,
+)
+from agent.roleplay.chat.turns.questions import Place, Question
 from agent.roleplay.chat.turns.recognition import Chat, Recognition
 from agent.runtime.api.errors import NO, ApiError
 
-PATIENCE_SHARE: Final = 0.4
-"""Of the request's timeout: how long it waits for its reads, and then for its writes."""
 INLINE_MESSAGES_MAX: Final = 500
 """A longer prompt is read on a thread."""
 _IN_FLIGHT: Final[WeakValueDictionary[tuple[str, ...], asyncio.Lock]] = WeakValueDictionary()
@@ -44,25 +55,26 @@ class _StorageError(Exception):
         self.reason = reason
 
 
-async def begin(calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> TurnStart:
+async def begin(
+    calls: PersonaCalls, request: TurnRequest, history: HistoryWanted = NO_HISTORY, recall_until: float | None = None
+) -> TurnStart:
     """Begin a turn. Once it is stored, it waits for its context until the loop's time `recall_until`.
 
     Raises ApiError for a bad request, a revoked token, or a `question` that could not be stored.
     """
     check_messages(request.messages)
-    turn = _Beginning(calls, request, recall_until)
+    turn = _Beginning(calls, request, history, recall_until)
     try:
-        await (turn.from_prompt() if request.question is None else turn.from_question(request.question))
+        await (turn.from_prompt() if request.messages else turn.from_question())
+        start = turn.start
     except _StorageError as error:
-        if turn.start.reply is not None:
-            return replace(turn.start, shed=Shed.RECALL)
-        return replace(turn.start, unstored_reason=error.reason)
-    return turn.start
+        start = replace(turn.start, unstored_reason=error.reason) if turn.start.reply is None else replace(turn.start, shed=Shed.RECALL)
+    return start if turn.recent is None else replace(start, context=replace(start.context, recent=turn.recent))
 
 
 async def turn_away(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
     """Respond for an overloaded owner. A flood must not let a revoked token through to the model."""
-    if request.question is not None:
+    if not request.messages:
         raise ApiError(429, OVERLOADED, "too many turns are waiting at the user's owner", NO)
     if calls.has_token or request.api_key_issued_at is not None:
         with suppress(_StorageError):
@@ -71,19 +83,43 @@ async def turn_away(calls: PersonaCalls, request: TurnRequest) -> TurnStart:
     return TurnStart(unstored_reason=reason, shed=Shed.STORAGE)
 
 
+def _own_messages(place: Continuation) -> set[str]:
+    """The IDs of the stored messages that a request brings itself."""
+    if not place.is_appended:
+        return {place.history[match.kept].message.id for match in place.matches}
+    if not (retries.is_retry(place) or retries.retries_empty_reply(place)):
+        return set()
+    asked = list(dropwhile(lambda kept: kept.role == ASSISTANT, reversed(place.history)))
+    return {kept.message.id for kept in asked[: len(place.added)]}
+
+
+def _text_of_question(request: TurnRequest, place: Place) -> str:
+    """What to recall for. A turn that follows a reply or a tool's result goes on with the latest text."""
+    if request.question is not None:
+        return request.question
+    candidates = [*place.earlier, place.question] if place.question else place.earlier
+    texts = (line.text for message in reversed(candidates) if (line := lines.line_of(message, request.user)) and line.role != lines.TOOL)
+    return next(filter(None, texts), "")
+
+
 def _without_shown_lines(passage: Passage, shown: set[str]) -> Passage:
     """This also keeps out the scaffolding that no later request has exposed yet, as long as the client still sends it."""
-    lines = lines_of(passage.content)
-    if shown.isdisjoint(lines):
+    own = lines_of(passage.content)
+    if shown.isdisjoint(own):
         return passage
-    return replace(passage, content="\n".join(line for line in lines if line not in shown))
+    return replace(passage, content="\n".join(line for line in own if line not in shown))
 
 
 class _Beginning:
-    def __init__(self, calls: PersonaCalls, request: TurnRequest, recall_until: float | None = None) -> None:
+    def __init__(
+        self, calls: PersonaCalls, request: TurnRequest, history: HistoryWanted = NO_HISTORY, recall_until: float | None = None
+    ) -> None:
         self.start = TurnStart(unstored_reason=BACKGROUND)
         """What has been achieved so far."""
+        self.recent: Recent | None = None
+        """It is read before anything is stored, and outlasts a failure of recall."""
         self._calls = calls
+        self._history = history
         self._request = request
         self._recall_until = recall_until
 
@@ -132,43 +168,58 @@ class _Beginning:
     def _on_stored(self, conversation: str, reply: OpenReply) -> None:
         self.start = replace(self.start, conversation=conversation, reply=reply, unstored_reason="")
 
+    async def _keep_recent(self, conversation: str, place: Place) -> None:
+        """A summary that reaches beyond the prompt's end would tell what has not happened yet."""
+        user = self._request.user
+        summary = await self._calls.summary(conversation) if self._history.summary and place.earlier else None
+        if summary is not None and summary.time > place.earlier[-1].time:
+            summary = None
+        is_sent = self._request.question is not None
+        question = None if is_sent or place.question is None else lines.line_of(place.question, user)
+        self.recent = Recent(lines.latest_lines(place.earlier, user, self._history.size), question, summary)
+
     # -- from a backend's question
 
-    async def from_question(self, question: str) -> None:
+    async def from_question(self) -> None:
         request = self._request
         conversation = request.conversation or self._calls.new_conversation(request.user, request.story)
-        query = request.context_query(question[-CONTENT_LENGTH_MAX:], [], conversation)
+        question = Question(self._calls, request, conversation, self._history.size)
+        place = None if question.is_appended else await question.find_place()
+        text = _text_of_question(request, place or Place([]))
+        query = request.context_query(text, [], conversation)
         search = await self._search(query)
-        question_id = self._calls.new_id("question")
+        place = place or await question.find_place()  # the search has brought the chat into memory
+        if self._history.size:
+            await self._keep_recent(conversation, place)
+        replaced = {question.id, *(one.id for one in (place.question, place.replaced, place.edited) if one is not None)}
+        left_at = place.earlier[-1].time if place.earlier else -inf
+        is_final = question.is_appended or request.shared
+
+        def is_quotable(passage: Passage) -> bool:
+            """An earlier attempt may have stored the question. What follows it is about to become another branch."""
+            return passage.conversation != conversation or (passage.id not in replaced and (is_final or passage.time <= left_at))
 
         async def recall() -> None:
             context = await search.recall(query)
-            passages = [one for one in context.passages if one.id != question_id]  # an earlier attempt may have stored it
-            self.start = replace(self.start, context=replace(context, passages=passages))
+            self.start = replace(
+                self.start, context=replace(context, passages=list(filter(is_quotable, context.passages))), query=query.query
+            )
 
         try:
-            await self._store_beside(recall(), partial(self._store_question, conversation, question_id, question))
+            await self._store_beside(recall(), partial(self._store_question, conversation, question, place))
         except ApiError as error:
             if self.start.reply is None:
                 raise
             raise _StorageError(error.code) from None  # only recall has failed
 
-    async def _store_question(self, conversation: str, question_id: str, question: str) -> None:
+    async def _store_question(self, conversation: str, question: Question, place: Place) -> None:
         request = self._request
         if request.store == "never":
             return
         if request.dry_run:
             self.start = replace(self.start, conversation=conversation, unstored_reason="")
             return
-        self._on_stored(conversation, await self._append(conversation, question_id, question))
-
-    async def _append(self, conversation: str, question_id: str, question: str) -> OpenReply:
-        request = self._request
-        message = ImportedMessage(question_id, request.user, time.time(), question)
-        reply = replace(writer.new_reply(self._calls, request, conversation, request.metadata), reply_to=message.id)
-        title = None if request.conversation else writer.title_of(question)
-        await self._calls.add_turn(MessageImport([message], request.user, title), reply)
-        return writer.opened(reply)
+        self._on_stored(conversation, await question.store(place))
 
     # -- from a client's prompt
 
@@ -201,11 +252,29 @@ class _Beginning:
         if not messages or (may_guess and (side_calls.is_labelling(messages, prompt.instruction) or recognition.quotes_a_chat(chat))):
             return
 
+        if self._history.size and request.conversation:
+            await self._patiently(self._read_before_prompt(chat))
+        text = prompt.query()
+        if not text and self.recent is not None:  # a tool's result goes on with the stored question
+            text = next((line.text for line in reversed(self.recent.lines) if line.role == lines.USER), "")
+            find_context = partial(self._calls.context, request.context_query(text, [], chat.conversation))
+
         async def recall() -> None:
             context = await self._patiently(find_context())
-            self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=prompt.query())
+            self.start = replace(self.start, context=self._quotable(context, prompt, chat), query=text)
 
         await self._store_beside(recall(), partial(self._store_prompt, prompt, recognition, chat, may_guess=may_guess))
+
+    async def _read_before_prompt(self, chat: Chat) -> None:
+        place = chat.alignment.place
+        own = _own_messages(place)
+        if not (place.is_appended or own):  # the chat starts here
+            stored = []
+        elif chat.selections:  # that branch is not selected yet
+            stored = [kept.message for kept in place.history]
+        else:
+            stored = await self._calls.latest(chat.conversation, self._history.size)
+        await self._keep_recent(chat.conversation, Place(writer.before(stored, own)))
 
     async def _store_prompt(self, prompt: Prompt, recognition: Recognition, chat: Chat, *, may_guess: bool) -> None:
         request = self._request
@@ -259,4 +328,4 @@ class _Beginning:
         shown = set(lines_of("\n".join(text for text in texts if isinstance(text, str))))
         passages = [one for one in context.passages if one.conversation != chat.conversation or one.id not in unquotable]
         passages = [_without_shown_lines(one, shown) for one in passages if not chat.has_left(one)]
-        return Context(context.lore, context.memories, [one for one in passages if one.content])
+        return replace(context, passages=[one for one in passages if one.content], chats=[])

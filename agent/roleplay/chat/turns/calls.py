@@ -1,10 +1,13 @@
-"""The operations of the store that a turn is made of. Each runs at the owner of its partition, without access control."""
+"""The operations of the store that a turn is made of. Each runs at the owner of its partition, without access control.
+
+`PersonaCalls` reaches them through the store's routes, from any agent. At the owner, `api.OwnerCalls` replaces those of an ordinary turn.
+"""
 
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
-from typing import Any
+from typing import Any, Final
 
 from msgspec import MsgspecError, Raw, Struct
 from msgspec.json import Decoder, decode, encode
@@ -13,18 +16,31 @@ from agent.roleplay.chat.conversations.forgetting import Trace
 from agent.roleplay.chat.conversations.hidden_branches import Placed
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.personas import stories
-from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Search
-from agent.roleplay.chat.personas.model import MessageImport, NewMessage
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Search, Summary
+from agent.roleplay.chat.personas.model import ConversationEdit, MessageEdit, MessageImport, NewMessage
+from agent.roleplay.chat.personas.summary_model import SummaryStep, SummaryWork
+from agent.roleplay.chat.turns.model import HistoryWanted, TurnRequest, TurnStart
+from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 RouteCaller = Callable[[str, str, dict[str, bytes], bytes, float], Awaitable[bytes]]
 """Takes a route's handler, the name in its path, its parameters, its body and a timeout. See `Routes.call`."""
+FIRST_PAGE_MESSAGES: Final = 64
+LATEST_MESSAGES_MAX: Final = 4096
 _decode_message = Decoder(StoredMessage).decode
 
 
 class _Page(Struct):
     messages: list[Raw]
     deleted_traces: list[Trace] = []
+
+
+class _Found(Struct):
+    message: Raw
+
+
+class _Document(Struct):
+    value: Raw
 
 
 class _Position(Struct):
@@ -76,6 +92,22 @@ class PersonaCalls:
     def zone_parameter(self) -> dict[str, str]:
         return {"time_zone": self.time_zone} if self.time_zone else {}
 
+    async def document[T](self, kind: type[T], name: str) -> T | None:
+        """Read `COLLECTION/ID`. Raises MsgspecError if the document API has written it in another shape."""
+        try:
+            found = decode(await self.call("documents.get", name=name), type=_Document)
+        except ApiError as error:
+            if error.code == "document_not_found":
+                return None
+            raise
+        return decode(found.value, type=kind)
+
+    async def put_document(self, name: str, value: object) -> None:
+        await self.call("documents.put", value, name=name)
+
+    async def begin_turn(self, request: TurnRequest, history: HistoryWanted) -> TurnStart:
+        return await self.query(TurnStart, "turns.begin", request, **history.parameters(), **self.zone_parameter())
+
     async def context(self, query: ContextQuery) -> Context:
         return await self.query(Context, "context.gather", query, **self.zone_parameter())
 
@@ -92,8 +124,30 @@ class PersonaCalls:
         """Keep the turn's writes from changing what it recalls."""
         await recalling
 
-    async def history(self, conversation: str, limit: int) -> list[StoredMessage]:
-        page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit))
+    async def message(self, conversation: str, message_id: str) -> StoredMessage | None:
+        found = await self.query(_Found, "conversations.message", conversation=conversation, id=message_id)
+        return None if bytes(found.message) == b"null" else read_message(found.message)
+
+    async def latest(self, conversation: str, wanted_bytes: int, before: str = "") -> list[StoredMessage]:
+        """The end of the selected branch, with more than this much text if it has that."""
+        limit = FIRST_PAGE_MESSAGES
+        while True:
+            messages = await self.history(conversation, limit, before)
+            size = sum(len(one.content) for one in messages if isinstance(one.content, str))
+            if size > wanted_bytes or len(messages) < limit or limit >= LATEST_MESSAGES_MAX:
+                return messages
+            limit *= 4
+
+    async def summary(self, conversation: str) -> Summary | None:
+        """Only the owner has one."""
+        return None
+
+    async def advance_summary(self, step: SummaryStep) -> SummaryWork:
+        return await self.query(SummaryWork, "summaries.advance", step)
+
+    async def history(self, conversation: str, limit: int, before: str = "") -> list[StoredMessage]:
+        end = {"before": before} if before else {}
+        page = await self.query(_Page, "conversations.history", conversation=conversation, limit=str(limit), **end)
         if page.deleted_traces:
             self.emptied[conversation] = page.deleted_traces
         return list(map(read_message, page.messages))
@@ -110,4 +164,23 @@ class PersonaCalls:
         """Stores the last new messages, and opens their reply. The owner replaces this with a single change."""
         if batch.messages:
             await self.add_batch(reply.conversation, batch)
+        await self.add_reply(reply)
+
+    async def add_reply(self, reply: NewMessage) -> None:
         await self.call("conversations.add_message", reply)
+
+    async def write_reply(self, conversation: str, tokens: dict[str, Any], reply: dict[str, str]) -> dict[str, Any]:
+        """Takes and returns what the SDK's `ReplyWriter` does."""
+        return await self.query(dict[str, Any], "replies.write", tokens, conversation=conversation, **reply)
+
+    async def follow_edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
+        """Make an edit that a client's transcript shows, and that a later one may undo."""
+        await self.call("conversations.edit_message", edit, conversation=conversation, id=message_id, from_transcript="true")
+
+    async def delete_version(self, conversation: str, message_id: str, version: str, *, or_message: bool = False) -> None:
+        """With `or_message`, a message's only version takes the message with it."""
+        options = {"or_message": "true"} if or_message else {}
+        await self.call("conversations.delete_message", conversation=conversation, id=message_id, alternative=version, **options)
+
+    async def patch_metadata(self, conversation: str, patch: ConversationEdit) -> None:
+        await self.call("conversations.patch_metadata", patch, conversation=conversation)

@@ -1,7 +1,9 @@
 """Carries out an alignment: changes a stored chat until its selected branch ends like the client's transcript, and opens the reply."""
 
 import time
+from collections.abc import Container
 from hashlib import blake2b
+from itertools import takewhile
 from typing import Any, Final
 
 from msgspec import UNSET, to_builtins
@@ -91,6 +93,11 @@ def opened(reply: NewMessage, prefill: str = "") -> OpenReply:
     return OpenReply(reply.alternative_to or reply.id, reply.id, reply.metadata or {}, prefill)
 
 
+def before(messages: list[StoredMessage], message_ids: Container[str]) -> list[StoredMessage]:
+    """The messages that precede all of these."""
+    return list(takewhile(lambda message: message.id not in message_ids, messages))
+
+
 class ChatWriter:
     """Methods raise ApiError."""
 
@@ -147,16 +154,16 @@ class ChatWriter:
             turns.append(replace(self._message(asked, one.id), time=one.time))
             turns.append(ImportedMessage(_derived_id(one.id), reply.author, one.time, one.content, metadata=one.metadata))
         conversation = self._chat.conversation
-        await self._edit(conversation, reply.id, MessageEdit(selected=finished[0].id))
+        await self._calls.follow_edit(conversation, reply.id, MessageEdit(selected=finished[0].id))
         await self._calls.add_batch(conversation, MessageImport(turns, self._request.user))
         for one in finished[1:]:
-            await self._calls.call("conversations.delete_message", conversation=conversation, id=reply.id, alternative=one.id)
+            await self._calls.delete_version(conversation, reply.id, one.id)
         self._chat = await self._recognition.read_again(self._chat)
 
     async def _select_versions(self) -> None:
         """Another version may lead to other messages, so the chat is read again after each."""
         for selection in self._chat.selections:
-            await self._edit(self._chat.conversation, selection.message, MessageEdit(selected=selection.version))
+            await self._calls.follow_edit(self._chat.conversation, selection.message, MessageEdit(selected=selection.version))
         also_recalled = self._chat.also_recalled or {}
         if self._chat.selections:
             self._chat = await self._recognition.read_again(self._chat)
@@ -183,7 +190,7 @@ class ChatWriter:
             return
         patch = ConversationEdit(recalled_branches.as_patch(transcripts), self._request.user)
         try:
-            await self._calls.call("conversations.patch_metadata", patch, conversation=self._chat.conversation)
+            await self._calls.patch_metadata(self._chat.conversation, patch)
         except ApiError as error:
             if error.code != "too_large":
                 raise
@@ -193,7 +200,7 @@ class ChatWriter:
         conversation = self._chat.conversation
         branch = switch.kept is self._chat.alignment.place.last
         if switch.version is not None:
-            await self._edit(conversation, switch.kept.message.id, MessageEdit(selected=switch.version, branch=branch))
+            await self._calls.follow_edit(conversation, switch.kept.message.id, MessageEdit(selected=switch.version, branch=branch))
             return
         alternative = self._alternative(switch.kept.message, switch.sent, branch=branch)
         await self._calls.add_batch(conversation, MessageImport([alternative], self._request.user))
@@ -201,13 +208,10 @@ class ChatWriter:
     async def _edit_if_possible(self, conversation: str, kept: KeptMessage, edit: MessageEdit) -> None:
         """Edit a message, unless it is gone or has no room for the change."""
         try:
-            await self._edit(conversation, kept.message.id, edit)
+            await self._calls.follow_edit(conversation, kept.message.id, edit)
         except ApiError as error:
             if error.code not in ("too_large", "message_not_found"):
                 raise
-
-    async def _edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
-        await self._calls.call("conversations.edit_message", edit, conversation=conversation, id=message_id, from_transcript="true")
 
     # -- the new messages and the reply
 

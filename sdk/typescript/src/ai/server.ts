@@ -7,14 +7,24 @@ import type { Message, Persona } from "../personas.js";
 import type { ReplyWriter } from "../reply_writer.js";
 import { type FileOptions, storableChunks, storableMessage } from "./files.js";
 import { answersIn, streamOf, toUIMessage } from "./messages.js";
+import { type ModelPrompt, type PromptOptions, promptFor } from "./prompt.js";
 import { Recorder } from "./recorder.js";
+
+export interface GeneratedTurn {
+  /** The character, the latest turns and what is recalled, to spread into `streamText`. */
+  prompt: (options?: PromptOptions) => Promise<ModelPrompt>;
+  /** The stored chat, for a prompt of your own. */
+  messages: UIMessage[];
+  /** Fires when any device stops the reply. */
+  abortSignal: AbortSignal;
+}
 
 export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
   persona: Persona;
   /** The user whom your backend has authenticated. The chat's ID must start with `USER/`. */
   user: string;
-  /** Calls the model. `messages` come from storage, and `abortSignal` fires when any device stops the reply. */
-  generate: (turn: { messages: UIMessage[]; abortSignal: AbortSignal }) => ReadableStream<UIMessageChunk> | Promise<ReadableStream<UIMessageChunk>>;
+  /** Calls the model. */
+  generate: (turn: GeneratedTurn) => ReadableStream<UIMessageChunk> | Promise<ReadableStream<UIMessageChunk>>;
   /** The most messages that `generate` receives. Default: 100. */
   limit?: number;
   /** Stored at the start of a chat that is still empty, such as a greeting. Give `useChat` the same `messages`, with the same IDs. */
@@ -198,8 +208,8 @@ function saysAnything({ parts }: UIMessage): boolean {
   return parts.some((part) => part.type !== "step-start" && !("text" in part && part.text === ""));
 }
 
-async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => void) {
-  const { persona, generate, onError } = route;
+async function run(route: Route, chat: string, turn: Turn, send: (chunk: UIMessageChunk) => void) {
+  const { persona, user, generate, onError } = route;
   const { history, writer } = turn;
   const recorder = new Recorder(writer);
   let failure: UIMessageChunk | undefined; // sent last, since the page may retry at once, and the reply must be stored by then
@@ -211,8 +221,13 @@ async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => vo
   }
   send({ type: "start", messageId: writer.id });
   try {
-    const messages = await Promise.all(history.map((message) => toUIMessage(persona, message)));
-    const reader = (await generate({ messages: messages.filter(saysAnything), abortSignal: writer.signal })).getReader();
+    const messages = (await Promise.all(history.map((message) => toUIMessage(persona, message)))).filter(saysAnything);
+    const prompt = async (options: PromptOptions = {}) => {
+      const [assembled, context] = await promptFor({ persona, user, chat, messages }, options);
+      writer.told = context.prompt?.told;
+      return assembled;
+    };
+    const reader = (await generate({ prompt, messages, abortSignal: writer.signal })).getReader();
     for (let next = await reader.read(); !next.done; next = await reader.read()) {
       const chunk = next.value.type === "start" ? { ...next.value, messageId: writer.id } : next.value;
       for (const storable of await storableChunks(chunk, writer, route)) recorder.add(storable);
@@ -231,8 +246,9 @@ async function run(route: Route, turn: Turn, send: (chunk: UIMessageChunk) => vo
 export async function respond(request: Request, options: RespondOptions): Promise<Response> {
   const route = { ...options, onError: options.onError ?? console.error };
   let turn: Turn;
+  let body: ChatRequest;
   try {
-    const body = await readRequest(request, options.user);
+    body = await readRequest(request, options.user);
     await storeInitialMessages(route, body);
     if (body.storeOnly && body.message) return await storeMessage(route, body.id, body.message);
     turn = await startTurn(route, body);
@@ -245,7 +261,7 @@ export async function respond(request: Request, options: RespondOptions): Promis
     start: (controller) => void (page = controller),
     cancel: () => void (page = undefined),
   });
-  const work = run(route, turn, (chunk) => page?.enqueue(chunk)).finally(() => page?.close());
+  const work = run(route, body.id, turn, (chunk) => page?.enqueue(chunk)).finally(() => page?.close());
   options.waitUntil?.(work);
   return createUIMessageStreamResponse({ stream });
 }

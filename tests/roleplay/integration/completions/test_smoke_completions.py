@@ -151,13 +151,13 @@ def test_a_long_history_gives_its_introduction_and_latest_news_in_a_quarter_of_t
 
 
 def test_a_card_gives_the_prompt_and_lore_unless_the_client_has_its_own(sidecar, model, ann):
-    sidecar.persona("finn").remember("Is left-handed", user=ann.name)
+    sidecar.persona("finn").remember("Is left-handed", user=ann.name, time=86_400)
     sidecar.persona("finn").remember("Stole the anvil", user="another")
     ann.say([], "May I use the anvil?", model="finn")
     assert model.request["model"] == "large" and model.request["messages"][0]["content"].endswith("Finn forges for Ann.")
-    assert model.recalled.splitlines()[2:-2] == ["Lore:", "- The anvil is cursed.", "About the user:", "- Is left-handed"]
-    ann.say([{"role": "system", "content": "Mine."}], "Whose anvil is that?", model="finn")
-    assert model.request["messages"][0]["content"] == "Mine." and "cursed" not in model.recalled
+    assert model.recalled.splitlines()[2:-2] == ["Lore:", "- The anvil is cursed.", "About the user:", "- 1970-01-02: Is left-handed"]
+    ann.say([{"role": "system", "content": "You are Sten."}], "Whose anvil is that?", model="finn")
+    assert model.request["messages"][0]["content"] == "You are Sten." and "cursed" not in model.recalled
 
 
 def test_a_note_after_the_question_does_not_hide_it(model, ann):

@@ -61,7 +61,7 @@ def test_headers_name_a_story_and_a_chat_in_it(model, ann):
     ann.say([], "My horse is called Frost.", extra_headers={"Pilotfish-Story": "winter", "Pilotfish-Chat": "inn"})
     assert ann.chat == f"{ann.name}/story:winter/inn"
     ann.say([], QUESTION, extra_headers={"Pilotfish-Chat": ann.chat})
-    assert horses_in(model.recalled) == ["Frost"] and ann.message_counts() == [4]
+    assert horses_in(model.request["messages"][1]["content"]) == ["Frost"] and ann.message_counts() == [4]
     with pytest.raises(openai.BadRequestError, match="story"):
         ann.say([], "Hello", model="mira/a/b")
 

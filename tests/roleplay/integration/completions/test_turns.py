@@ -30,7 +30,7 @@ def test_a_turn_stores_both_messages_and_returns_the_context(mira):
             turn.reply.write("I see.")
     question, reply = mira.history("ann/inn")[-2:]
     assert len(mira.history("ann/inn")) == 6
-    assert (reply.content, reply.status, reply.reply_to, reply.metadata) == ("I see.", "complete", question.id, {"model": "small"})
+    assert (reply.content, reply.status, reply.reply_to, reply.metadata["model"]) == ("I see.", "complete", question.id, "small")
     with mira.turn("ann", "Who is my sister?") as turn:
         assert turn.context.passages[0].content == "My sister is called Liv."
         assert turn.shed == ""

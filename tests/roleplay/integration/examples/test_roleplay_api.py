@@ -84,9 +84,7 @@ def test_replies_stream_through_the_sidecar(sign_up, prompts):
     say(ann, "I like tea")
     path = say(ann, "Any tea?")
     assert reply(ann, path) == [{"text": "Reply "}, {"text": str(len(prompts))}, {"done": True}]
-    assert [turn["role"] for turn in prompts[-1]] == ["system", "user"] and "remember that Ann said: I like tea" in prompts[-1][1][
-        "content"
-    ]
+    assert prompts[-1][1:] == [{"role": "user", "content": "I like tea\nAny tea?"}]
     reply(ann, path)
     last = history(ann)[-1]
     assert prompts[-1] == prompts[-2] and (last["content"], len(last["alternatives"])) == (f"Reply {len(prompts)}", 2)
@@ -117,7 +115,7 @@ def test_a_character_remembers_only_the_selected_branch(sign_up, address, prompt
     assert "Zoë" not in str(prompts[-1])
     ann.put(f"private/messages/{quote(first, '')}/selected", json={"alternative": first})
     reply(ann, say(ann, "Who is my sister?"))
-    assert "remember that Ann said: My sister is called Zoë" in str(prompts[-1])
+    assert "My sister is called Zoë" in str(prompts[-1])
 
 
 def test_earlier_questions_do_not_crowd_out_their_answer(sign_up, prompts):
@@ -126,7 +124,7 @@ def test_earlier_questions_do_not_crowd_out_their_answer(sign_up, prompts):
     for number in range(6):
         say(ann, f"What is my sister's name, {number}?")
     reply(ann, say(ann, "What is my sister's name?"))
-    assert "(You remember that Ann said: My sister is called Zoë)" in prompts[-1][-1]["content"]
+    assert "My sister is called Zoë" in prompts[-1][-1]["content"]
 
 
 def test_a_cut_off_reply_is_kept_as_interrupted(sign_up):
@@ -139,7 +137,7 @@ def test_a_group_prompt_says_who_spoke(sign_up, prompts):
     say(sign_up("Bob"), "I am thirsty", "common")
     ann = sign_up()
     reply(ann, say(ann, "Minstrel, a tune for Bob", "common"))
-    assert prompts[-1][0]["content"].startswith("You are Minstrel.") and history(ann, "common")[-1]["author"] == "Minstrel"
+    assert "You are Minstrel." in prompts[-1][0]["content"] and history(ann, "common")[-1]["author"] == "Minstrel"
     assert prompts[-1][-1]["content"].endswith("Bob: I am thirsty\nAnn: Minstrel, a tune for Bob")
 
 
@@ -216,7 +214,7 @@ def test_a_fact_is_remembered_however_its_message_ends(sign_up, prompts, said):
     ann = sign_up()
     say(ann, said)
     reply(ann, say(ann, "What is my sister's name?"))
-    assert f"(You remember that Ann said: {said})" in prompts[-1][-1]["content"]
+    assert said in prompts[-1][-1]["content"]
 
 
 @pytest.mark.parametrize("name", ["Innkeeper", "the  minstrel"])

@@ -45,6 +45,7 @@ HTTP = {
     "POST personas/PERSONA/recall": lore(OWN),
     "POST personas/PERSONA/context": refused({"query": "secret", **OWN}),
     "POST personas/PERSONA/turns": refused({"question": f"A secret {TEXT}", **OWN}),
+    "POST personas/PERSONA/summary": addressed({**IN_CHAT, "before": "USER/m", "bytes": 1000}),
     "GET personas/PERSONA/relationships": refused(**OWN),
     "POST personas/PERSONA/relationships": refused({"changes": {"trust": 0.1}, **OWN}),
     "GET personas/PERSONA/messages": addressed(**IN_CHAT),
@@ -68,6 +69,7 @@ HTTP = {
     "GET memory/PERSONA/overview": refused(**OWN),
     "POST memory/PERSONA/recall": refused({"question": "secret"}, **OWN),
     "POST memory/PERSONA/messages": refused(IN_CHAT, **OWN),
+    "POST memory/PERSONA/repetitions": refused({"text": "secret"}, **OWN),
     "POST memory/PERSONA/pin": refused({"content": TEXT}, **OWN),
     "GET documents/notes": listing(prefix="USER/"),
     "GET documents/notes/USER": addressed(),
@@ -179,7 +181,7 @@ ADAPTERS = {
     "session.pop_item": addressed(),
     "session.clear_session": addressed(),
 }
-ADAPTERS_OTHERS = {"carries the store's operations above": "store.batch store.abatch"}
+ADAPTERS_OTHERS = {"carries the store's operations above": "store.batch store.abatch", "calls `context`": "session.add_context"}
 
 MANAGER = {
     "memories.propose_ai_memory_update": lore("PERSONA", "USER/new", TEXT, user_id="USER"),

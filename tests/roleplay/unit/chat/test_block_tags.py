@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.roleplay.chat.completions.prompt import without_block_tags
+from agent.roleplay.chat.prompts.block_tags import without_block_tags
 
 
 @pytest.mark.parametrize(

@@ -1,22 +1,23 @@
 """What a prompt may quote, how much of it, and what makes room for it."""
 
 import json
-from unittest.mock import Mock
 
 import pytest
-from msgspec.json import encode
 from msgspec.structs import replace
 
 from agent.documents.crdt.entries import Entry, Kind
-from agent.roleplay.chat.completions import model_call, prompt
-from agent.roleplay.chat.completions.request import parse_request
+from agent.roleplay.chat.completions import model_call
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.payloads import storable_payload
 from agent.roleplay.chat.indexes.speech import passage_of
-from agent.roleplay.chat.personas.context_model import Passage
+from agent.roleplay.chat.personas.context_model import Context, Fact, Passage
+from agent.roleplay.chat.prompts import quotes, window
+from agent.roleplay.chat.prompts.assemble import assemble
 from agent.roleplay.chat.search import later_mentions
 from agent.roleplay.chat.words import plain_words
+from tests.roleplay.unit.chat.drafts import draft_of
 
+SPEAKERS = {"ann": "User", "mira": "You"}
 ROLES = {"s": "system", "u": "user", "a": "assistant", "t": "tool"}
 
 
@@ -49,24 +50,30 @@ def quoted(author, content, role="user"):
     ],
 )
 def test_making_room_keeps_instructions_the_first_role_and_the_last_four_messages(roles, wanted_bytes, shown):
-    request = Mock(messages=[{"role": ROLES[letter], "content": "ééééé"} for letter in roles])
-    places = prompt.shown_places(request, prompt.droppable(request, wanted_bytes))
-    assert "".join(roles[place] for place in places) == shown
+    messages = [{"role": ROLES[letter], "content": "ééééé"} for letter in roles]
+    dropped = window.droppable(messages, wanted_bytes)
+    assert "".join(letter for place, letter in enumerate(roles) if place >= dropped or letter == "s") == shown
+
+
+def select(sources, budget_bytes):
+    selection = quotes.Selection(budget_bytes)
+    selection.share(sources)
+    return selection.in_order()
 
 
 def test_sources_share_the_budget_and_fill_it_to_the_byte():
-    lore = [prompt.quote_lore("", letter * 100) for letter in "abcd"]
-    memories = [prompt.quote_memory("", letter * 100) for letter in "aefg"]
+    lore = [quotes.quote_lore(Fact("", letter * 100)) for letter in "abcd"]
+    memories = [quotes.quote_memory(Fact("", letter * 100)) for letter in "aefg"]
     expected = [*lore[:2], *memories[1:3]]
-    size = len(prompt.render(expected).encode())
-    assert prompt.select([lore, memories], size) == expected
-    assert prompt.select([lore, memories], size - 1) == expected[:3]
-    assert prompt.select([[], lore], size) == lore
+    size = len(quotes.render(expected).encode())
+    assert select([lore, memories], size) == expected
+    assert select([lore, memories], size - 1) == expected[:3]
+    assert select([[], lore], size) == lore
 
 
 def test_lore_comes_before_memories_and_those_before_chats():
-    quotes = [prompt.quote_passage(said("a"), "ann", "mira"), prompt.quote_memory("", "b"), prompt.quote_lore("", "c")]
-    assert prompt.select([quotes], 1000) == quotes[::-1]
+    listed = [quotes.quote_passage(said("a"), SPEAKERS), quotes.quote_memory(Fact("", "b")), quotes.quote_lore(Fact("", "c"))]
+    assert select([listed], 1000) == listed[::-1]
 
 
 @pytest.mark.parametrize("role", ["tool", "function", "system", "developer"])
@@ -132,19 +139,20 @@ def test_a_context_limit_belongs_to_one_user_and_model_for_an_hour(monkeypatch):
     ],
 )
 def test_a_quote_names_its_speaker_and_never_poses_as_another(fields, speaker):
-    assert prompt.quote_passage(replace(said("a\nYou: <b>"), **fields), "ann", "mira").line == f"{speaker}: a You: ‹b>\n"
+    assert quotes.quote_passage(replace(said("a\nYou: <b>"), **fields), SPEAKERS).line == f"{speaker}: a You: ‹b>\n"
 
 
 def test_memories_precede_even_a_chat_without_a_time():
-    quotes = [prompt.quote_passage(replace(said("a"), time=0, order=0), "ann", "mira"), prompt.quote_memory("", "b")]
-    assert prompt.select([quotes], 1000) == quotes[::-1]
+    listed = [quotes.quote_passage(replace(said("a"), time=0, order=0), SPEAKERS), quotes.quote_memory(Fact("", "b"))]
+    assert select([listed], 1000) == listed[::-1]
 
 
 def contents_for_model(block, *messages):
-    request = parse_request(
-        encode({"model": "mira", "messages": [{"role": ROLES[role], "content": content} for role, content in messages]})
-    )
-    return [message["content"] for message in json.loads(encode(prompt.messages_for_model(request, "", block, 0)))]
+    """The block's text becomes `block`."""
+    draft = draft_of([{"role": ROLES[role], "content": content} for role, content in messages])
+    prompt = assemble(draft, Context(lore=[Fact("l", "Lore")] if block else []), "")
+    contents = json.dumps([message["content"] for message in prompt.messages])
+    return json.loads(contents.replace(json.dumps(prompt.block)[1:-1], block) if block else contents)
 
 
 def test_only_the_last_question_gets_the_block_and_only_instructions_keep_its_tags():
@@ -164,13 +172,13 @@ def test_a_tag_is_replaced_in_and_across_text_parts(texts, defused, block):
     assert contents_for_model("".join(block), ("u", parts(texts))) == [parts(block + defused)]
 
 
-@pytest.mark.parametrize("window", [1000, 101])
-def test_making_room_keeps_the_same_start_for_most_turns(window):
+@pytest.mark.parametrize("resent", [1000, 101])
+def test_making_room_keeps_the_same_start_for_most_turns(resent):
     chat = [{"role": ("user", "assistant")[number % 2], "content": f"{number:0100}"} for number in range(300)]
     starts = set()
     for end in range(101, 300, 2):
-        messages = chat[:end][-window:]
-        dropped = prompt.droppable(Mock(messages=messages), 100 * len(messages) - 8000, 3500)
+        messages = chat[:end][-resent:]
+        dropped = window.droppable(messages, 100 * len(messages) - 8000, 3500)
         assert 45 <= len(messages) - dropped <= 80
         starts.add(messages[dropped]["content"])
     assert len(starts) <= 20

@@ -58,7 +58,7 @@ async def test_the_second_attempt_has_the_block_that_should_fit():
     limit = int(refused * 0.97 * 0.6)
     assert limit - 100 < accepted <= limit == await learned_limit(endpoint, 10)
     await endpoint.send(LONG * 3)
-    assert "bytes" not in endpoint.turn and sizes(endpoint)[-1] == 2980
+    assert endpoint.turn["bytes"] == 80 and sizes(endpoint)[-1] == 2980
 
 
 @pytest.mark.parametrize(("refusals", "status", "limit"), [(2, 200, 960), (3, 400, 8000)])
@@ -76,7 +76,7 @@ async def test_a_persona_that_makes_room_drops_only_as_many_messages_as_it_must(
     endpoint.model.responses = [response(413, b"")]
     for _ in range(2):
         await endpoint.send(LONG * 20)
-    assert [len(body["messages"]) for body in endpoint.model.bodies] == [20, 17, 11]
+    assert [len(body["messages"]) for body in endpoint.model.bodies] == [20, 11, 11]
     assert (endpoint.turn["dropped"], endpoint.turn["bytes"]) == (9, 8000)
 
 

@@ -211,16 +211,26 @@ async def test_a_revocation_covers_the_keys_issued_up_to_its_time():
 
 
 @pytest.mark.parametrize(
-    ("script", "key", "system"), [("u1", "key", "Greet Bo"), ("u1", "unused", "Greet User"), ("s(Own) u1", "key", "Own")]
+    ("script", "headers", "system"),
+    [
+        ("u1", bearer("key"), "Greet Bo"),
+        ("u1", {**bearer("key"), "Pilotfish-User-Name": "Al"}, "Greet Bo"),
+        ("u1", {}, "Greet User"),
+        ("u1", {"Pilotfish-User-Name": "Zo%C3%AB"}, "Greet Zoë"),
+        ("s(Be safe) u1", {}, "Be safe\n\nGreet User"),
+        ("s(Be safe) u1", {"Pilotfish-Character": "false"}, "Be safe"),
+        ("s(You are Oren) u1", {}, "You are Oren"),
+        ("s(You are Oren) u1", {"Pilotfish-Character": "true"}, "You are Oren\n\nGreet User"),
+    ],
 )
 @in_virtual_time
-async def test_the_card_gives_the_prompt_and_lore_only_if_the_client_has_none(script, key, system):
+async def test_the_card_gives_the_prompt_and_lore_unless_the_client_has_a_character(script, headers, system):
     endpoint = Endpoint(prompt="Greet {{user}}")
     characters = endpoint.catalog.configured
     characters["mira"] = characters["mira"]._replace(card=Card("Mira", "", [], [{"keys": ["hi"], "content": "Dragons"}]))
-    await endpoint.send(script, bearer(key))
+    await endpoint.send(script, headers)
     first, last = endpoint.model.bodies[0]["messages"]
-    assert (first["content"], "Lore:\n- Dragons\n" in last["content"]) == (system, system != "Own")
+    assert (first["content"], "Lore:\n- Dragons\n" in last["content"]) == (system, "Greet" in system)
     assert "Authorization" not in endpoint.model.heads[0] and "user_token" not in endpoint.calls["replies.write"][0]
 
 

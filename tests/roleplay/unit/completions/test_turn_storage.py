@@ -81,7 +81,7 @@ def test_a_repeated_question_gets_the_same_ids_and_never_recalls_itself():
     chats = Chats()
     question = "a\n b".ljust(65_537, "c")
     first = chats.take_turn(question=question)
-    chats.passages = [Passage("ann/1", name, "ann", "Hi", 1, 1) for name in ("!", chats.imported[0]["id"], "z")]
+    chats.passages = [Passage(first.conversation, name, "ann", "Hi", 1, 1) for name in ("!", chats.imported[0]["id"], "z")]
     second = chats.take_turn(question=question, conversation=first.conversation)
     assert (second.reply, [one.id for one in second.context.passages]) == (first.reply, ["!", "z"])
     assert chats.sent("gather", "query") == [question[1:]] * 2

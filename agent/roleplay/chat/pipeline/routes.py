@@ -1,0 +1,134 @@
+"""Takes the first steps of a turn for `POST /v1/personas/NAME/turns` and `context`, when a request asks for the `prompt`."""
+
+from typing import Final
+
+from msgspec import Raw, Struct
+from msgspec.json import Decoder, encode
+from msgspec.structs import replace
+
+from agent.documents.interface.routes import Forward, Reply
+from agent.roleplay.chat import time_zones
+from agent.roleplay.chat.characters.catalog import CARD_PROMPT, Character, card_of
+from agent.roleplay.chat.characters.model import name_of
+from agent.roleplay.chat.conversations.lines import USER
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Line, Prompt, PromptOptions
+from agent.roleplay.chat.personas.request_names import persona_name
+from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
+from agent.roleplay.chat.prompts import told
+from agent.roleplay.chat.prompts.assemble import Draft, card_lore
+from agent.roleplay.chat.prompts.history import Cast
+from agent.roleplay.chat.prompts.window import Window
+from agent.roleplay.chat.turns.model import TurnRequest, turn_for_context
+from agent.runtime.api.call import Call
+from agent.runtime.api.errors import ApiError, bad
+
+ANYONE: Final = "the player"
+"""Fills `{{user}}` in a shared conversation, whose prompt starts alike for all its users."""
+
+
+class _Stored(Struct):
+    context: Context
+    conversation: str
+    query: str
+
+
+_TURN: Final = Decoder(TurnRequest)
+_QUERY: Final = Decoder(ContextQuery)
+_decode_stored = Decoder(_Stored).decode
+_decode_context = Decoder(Context).decode
+_decode_fields = Decoder(dict[str, Raw]).decode
+
+
+def _for_owner[Request: PromptOptions](request: Request) -> bytes:
+    """Without what only the prompt needs."""
+    return encode(replace(request, instructions="", card=None, window_tokens=0))
+
+
+def _parameters(turn: Admitted) -> dict[str, bytes]:
+    return {name: value.encode() for name, value in turn.history.parameters().items()}
+
+
+def _text_of_question(turn: Admitted, context: Context) -> str:
+    asked = context.recent and context.recent.question
+    return turn.request.question or (asked.text if asked else "")
+
+
+class PromptRoutes:
+    """Each method is a `Front` of the store's routes."""
+
+    def __init__(self, pipeline: Pipeline, time_zone: str) -> None:
+        self._pipeline = pipeline
+        self._time_zone = time_zone
+
+    async def turn(self, call: Call, forward: Forward) -> Reply:
+        if not call.plan.flag("prompt"):
+            return await forward(call.body, {})
+        turn = await self._admit(call, call.read_body(_TURN))
+        reply = await forward(_for_owner(turn.request), _parameters(turn))
+        stored = _decode_stored(reply.body)
+        turn = turn._replace(draft=turn.draft._replace(conversation=stored.conversation))
+        context = self._assemble(turn, stored.context, stored.query or _text_of_question(turn, stored.context))
+        return replace(reply, body=encode({**_decode_fields(reply.body), "context": context}))
+
+    async def context(self, call: Call, forward: Forward) -> Reply:
+        if not call.plan.flag("prompt"):
+            return await forward(call.body, {})
+        turn = await self._admit(call, turn_for_context(call))
+        query = replace(call.read_body(_QUERY), bytes=turn.request.bytes, speaker=turn.request.speaker)
+        reply = await forward(_for_owner(query), _parameters(turn))
+        context = _decode_context(reply.body)
+        context = self._assemble(turn, context, _text_of_question(turn, context))
+        return replace(reply, body=encode({**_decode_fields(reply.body), **_decode_fields(encode(context))}))
+
+    async def _character(self, speaker: str, request: TurnRequest) -> Character | None:
+        """None if storage has failed. The turn then goes on without a prompt, which its caller may not need.
+
+        Other users never meet a user's own character.
+        """
+        catalog = self._pipeline.catalog
+        user = "" if request.shared else request.user
+        try:
+            found = await catalog.find(name_of(speaker, user), user) or catalog.blank(speaker)
+        except ApiError:
+            if request.card is None:
+                return None
+            found = catalog.blank(speaker)
+        return found if request.card is None else found._replace(prompt=CARD_PROMPT, card=card_of(request.card))
+
+    async def _admit(self, call: Call, request: TurnRequest) -> Admitted:
+        if request.messages:
+            raise bad("prompt", "true", "no `messages` with it; the completions endpoint takes those")
+        persona = persona_name(call)
+        speaker = request.speaker or persona
+        request = replace(request, speaker="" if speaker == persona else speaker)
+        is_group = request.shared or speaker != persona
+        found = await self._character(speaker, request)
+        character = found or self._pipeline.catalog.blank(speaker)
+        if is_group or request.card is not None:
+            request = replace(request, character=request.character or character.card.name)
+        cast = Cast(request.user, speaker, character.card.name, is_group)
+        messages = [{"role": "system", "content": request.instructions}] if request.instructions else []
+        if request.question is not None:
+            messages.append(cast.message_of(Line("", request.user, USER, request.question, request.name)))
+        draft = Draft(
+            character,
+            cast,
+            messages,
+            Window.of(request.window_tokens or character.window_tokens),
+            request.bytes,
+            request.conversation,
+            user_name=ANYONE if request.shared else request.name or "User",
+            zone=time_zones.zone_of(time_zones.checked("time_zone", call.plan.text("time_zone")) or self._time_zone),
+            has_character=found is not None,
+        )
+        return await self._pipeline.admit(persona, request, draft)
+
+    def _assemble(self, turn: Admitted, context: Context, query: str) -> Context:
+        if not turn.draft.has_character:
+            return replace(context, recent=None)
+        assembled = self._pipeline.assemble(turn, context, query)
+        self._pipeline.summarize(turn, context, assembled)
+        prompt = Prompt(assembled.messages, assembled.block, told.record(assembled.quotes, assembled.turns), assembled.pins_left_out)
+        if not turn.draft.recall_bytes:
+            return replace(context, lore=[], memories=[], passages=[], recent=None, prompt=prompt)
+        return replace(context, lore=card_lore(turn.draft, query, context.recent) + context.lore, recent=None, prompt=prompt)
