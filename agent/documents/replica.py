@@ -347,6 +347,7 @@ class Replica(ABC):
             owns_document = key.is_named_for(write.subject) and self.config.policy(collection).named_for_users is not False
             with Editor(document, origin, sequence, stamp, write.subject, owns_document=owns_document) as editor:
                 editor.gone_by = self._gone_by(key, document)
+                editor.is_cut_off = store.is_cut_off
                 if self.erasing:
                     for due in self.due_for_erasure(key, document):
                         editor.due_for_erasure.setdefault(due.path, []).append(due)

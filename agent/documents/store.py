@@ -135,6 +135,8 @@ class Store(ABC):
         self.flags: dict[str, str] = {}
         self.peer_clock_offset: float | None = None
         """How far the other replicas' typical clock is ahead of `database.now`. None without other replicas."""
+        self.is_cut_off = False
+        """Another replica is silent, and may be accepting writes that this one lacks."""
         self.changed: Changed | None = {}
         """Documents changed since the worker last reset this. None: any may have changed."""
 

@@ -17,6 +17,8 @@ GREETINGS_MAX: Final = 20
 GREETING_LENGTH_MAX: Final = 20_000
 _PNG: Final = b"\x89PNG\r\n\x1a\n"
 _PLACEHOLDER: Final = re.compile(r"(?P<char>\{\{char\}\}|<bot>)|(?P<user>\{\{user\}\}|<user>)|\{\{original\}\}", re.IGNORECASE)
+_MACRO: Final = re.compile(r"\{\{(//|comment:|hidden_key:|random:|pick:|roll:|reverse:)((?:[^{}]|\{\{\w+\}\})*+)\}\}", re.IGNORECASE)
+_DIE: Final = re.compile(r"\s*d?([1-9][0-9]{0,8})\s*", re.IGNORECASE)
 _PROMPT_FIELDS: Final = {
     "system_prompt": "",
     "description": "",
@@ -34,7 +36,7 @@ class CardError(Exception):
 
 @dataclass(frozen=True)
 class Card:
-    """Its texts may contain `{{char}}` and `{{user}}`."""
+    """Its texts may contain `{{char}}`, `{{user}}` and the other macros of version 3."""
 
     name: str
     prompt: str
@@ -45,7 +47,8 @@ class Card:
     """Set if `name` is the card's nickname."""
 
     def fill(self, text: str, user_name: str) -> str:
-        """Replace the placeholders in one of the card's texts."""
+        """Replace the macros in one of the card's texts. A user always gets the same random choices, which keeps prompts cacheable."""
+        text = _MACRO.sub(lambda match: _expanded(match, user_name), text)
         names = {"char": self.name, "user": user_name, None: ""}
         return _PLACEHOLDER.sub(lambda match: names[match.lastgroup], text)
 
@@ -54,6 +57,18 @@ class Card:
         folded = text.casefold()
         entries = [entry for entry in self.lore if not entry["keys"] or any(key.casefold() in folded for key in entry["keys"])]
         return [self.fill(entry["content"], user_name) for entry in entries]
+
+
+def _expanded(macro: re.Match[str], user_name: str) -> str:
+    name, argument = macro[1].lower(), macro[2]
+    chance = zlib.crc32(f"{macro.start()} {macro[0]} {user_name}".encode(errors="replace"))
+    if name in ("random:", "pick:"):
+        choices = argument[1:].split("::") if argument.startswith(":") else re.split(r"(?<!\\),", argument)
+        return choices[chance % len(choices)].replace("\\,", ",").strip()
+    if name == "roll:":
+        die = _DIE.fullmatch(argument)
+        return str(1 + chance % int(die[1])) if die else macro[0]
+    return argument[::-1] if name == "reverse:" else ""
 
 
 def read_card(data: bytes, *, strict: bool = False) -> Card:

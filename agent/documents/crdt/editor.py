@@ -65,6 +65,8 @@ class Editor:
         """For an ephemeral document, the latest time to live that it has had, or 0 if it is new. Set it before the first edit."""
         self.due_for_erasure: dict[FieldPath, list[Entry]] = {}
         """An edit that would mix one of these with new data erases it first."""
+        self.is_cut_off = False
+        """Whether another replica is out of reach, where the document may have grown meanwhile."""
         self.deletes_document = False
         self.is_kept = False
         self.origin = origin

@@ -14,7 +14,7 @@ from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.messages import PROTOCOL, Progress
 from agent.documents.replication.core.positions import Clocks
-from agent.documents.replication.core.roster import DATABASE_PREFIX, KnownReplica, Roster
+from agent.documents.replication.core.roster import DATABASE_PREFIX, REACHABLE_S, KnownReplica, Roster
 from agent.documents.replication.sender import Sender
 from agent.documents.store import JOINING, RECOVERING
 from agent.documents.stored_names import FlagPrefix
@@ -116,6 +116,7 @@ class Replicator:
     def _note_clocks(self) -> None:
         now = self._store.database.now()
         self._store.peer_clock_offset = self.roster.typical_time(now) - now if self.roster.active() else None
+        self._store.is_cut_off = any(now - known.heard_at > REACHABLE_S for known in self.roster.active())
 
     def complete_before(self, now: float) -> float:
         """Before which time we hold the other replicas' changes, in every collection that this region may store."""

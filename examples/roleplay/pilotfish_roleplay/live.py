@@ -49,10 +49,16 @@ async def _play(socket: web.WebSocketResponse, services: Services, account: Acco
             sender.cancel()
 
 
+def _tagged(name: str, account_id: str) -> str:
+    """Anyone can take any name, so the end of the account's ID tells players apart, as in the page's messages."""
+    return f"{name} #{account_id[-4:]}"
+
+
 async def _send_room(socket: web.WebSocketResponse, room: Room, account: Account) -> None:
     async for _ in room.changes():
-        others = {state.get("id"): state.get("name") for state in room.presence().values() if state.get("id") != account.id}
-        players = [f"{account.name} (you)", *sorted(filter(None, others.values()))]
+        others = [state for state in room.presence().values() if state.get("name") and state.get("id") != account.id]
+        tagged = {_tagged(state["name"], str(state.get("id"))) for state in others}
+        players = [_tagged(f"{account.name} (you)", account.id), *sorted(tagged)]
         await socket.send_json({"room": {"players": players, "tunes": TUNES, "tune": room.map("scene").get("tune", TUNES[0])}})
 
 

@@ -134,12 +134,14 @@ def follow_selection(
 ) -> StoredMessage:
     """Make the history follow a newly selected alternative, if the message has branches or this `starts` one.
 
-    The last message needs no fork, unless it `awaits_answer`, which another region may have stored already.
+    The last message needs no fork, unless another region may have stored the next one already: it `awaits_answer`, or that region is out
+    of reach. Forking at every regenerated reply would lengthen the path that each read decodes.
     """
     if changed.selected_id == old.selected_id or not (has_branches(old) or starts):
         return changed
     first = min(stored, key=Entry.order)
-    if not has_branches(old) and not awaits_answer and editor.document.latest_events(first.path, 1)[0].key == first.key:
+    may_be_followed = awaits_answer or editor.is_cut_off
+    if not has_branches(old) and not may_be_followed and editor.document.latest_events(first.path, 1)[0].key == first.key:
         return replace(changed, branching=True)
     path = selected_path(editor.document)
     if not is_on(path, stored):

@@ -1,5 +1,5 @@
 // Notices when the list of chats may have changed, without polling.
-// It watches the newest chats themselves. For new and older chats, the player's devices signal each other through one small document.
+// It watches the newest chats themselves. For new and older chats, the player's devices signal each other through small documents.
 import { call, randomId, watch } from "./data.js";
 import { action } from "./dom.js";
 
@@ -11,10 +11,11 @@ let onActivity;
 
 export const keyOf = ({ persona, id }) => JSON.stringify([persona, id]);
 
-async function follow(path, query, signal) {
+async function follow(path, query, signal, onPage = () => {}) {
   let cursor;
   for await (const page of watch(path, query, "", signal)) {
     if (page.cursor !== cursor) onActivity();
+    onPage(page);
     cursor = page.cursor;
   }
 }
@@ -34,13 +35,14 @@ export function watchChats(chats) {
   }
 }
 
-/** Tell the other devices that this one has changed a chat. If that fails, their lists catch up with the next change. */
-export function announce() {
-  call("PUT", `${ACTIVITY}/${user}%2Fchats`, {}, { change: randomId() }).catch(console.warn);
+/** Tell the other devices that this one has changed its "chats" or its "characters". If that fails, they catch up with the next change. */
+export function announce(what = "chats") {
+  call("PUT", `${ACTIVITY}/${user}%2F${what}`, {}, { change: randomId() }).catch(console.warn);
 }
 
-export function startActivity(userId, onAnyActivity) {
+export function startActivity(userId, onAnyActivity, onCharacters) {
   [user, onActivity] = [userId, onAnyActivity];
   document.onvisibilitychange = onActivity;
-  action(() => follow(ACTIVITY, { prefix: `${user}/` }, new AbortController().signal))();
+  const onPage = ({ documents }) => documents.some(({ id }) => id === `${user}/characters`) && onCharacters();
+  action(() => follow(ACTIVITY, { prefix: `${user}/` }, new AbortController().signal, onPage))();
 }

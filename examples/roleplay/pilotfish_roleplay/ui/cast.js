@@ -2,7 +2,7 @@
 import { announce } from "./activity.js";
 import { request } from "./api.js";
 import { characters, importCard, loadCharacters, portrait } from "./characters.js";
-import { leaveChatsOf, openChat } from "./chat.js";
+import { followCast, openChat } from "./chat.js";
 import { $, action, ask, counted, element, iconButton, once, showList } from "./dom.js";
 
 let onChanged;
@@ -27,10 +27,8 @@ async function showDetails(id) {
 async function remove(id, name, chats) {
   if (!(await ask(`Remove ${name}, and delete your ${counted(chats, "chat")} with them?`, "Remove"))) return;
   await request("DELETE", `characters/${id}`);
-  leaveChatsOf(id);
   await refreshCast();
-  announce();
-  onChanged();
+  announce("characters");
 }
 
 function row({ id, name }) {
@@ -39,7 +37,15 @@ function row({ id, name }) {
 }
 
 const showCast = () => showList("#characters", [...characters.values()].map(row));
-export const refreshCast = () => loadCharacters().then(showCast);
+
+export async function refreshCast() {
+  const before = new Map(characters);
+  await loadCharacters();
+  showCast();
+  if (JSON.stringify([...before]) === JSON.stringify([...characters])) return;
+  followCast([...before.keys()].filter((id) => !characters.has(id)));
+  onChanged();
+}
 
 /** A card that cannot be read fails alone. */
 async function importCards(replaced) {
@@ -47,6 +53,7 @@ async function importCards(replaced) {
   $("#card").value = "";
   const failures = [];
   for (const file of files) await importCard(file, replaced).catch((error) => failures.push(`${file.name}: ${error.message}`));
+  announce("characters");
   await refreshCast();
   if (failures.length) throw new Error(failures.join("\n"));
 }

@@ -76,6 +76,8 @@ function fill(article, message) {
 function heading(message) {
   const name = message.author_name ?? message.author;
   const label = element("b", {}, message.status && !isStreaming(message) ? `${name} · ${message.status}` : name);
+  // Anyone can take any name, so the end of the account's ID tells players apart.
+  if (chat.isGroup && isQuestion(message)) label.append(element("small", {}, ` #${message.author.slice(-4)}`));
   const picture = isQuestion(message) ? element("i", { className: "portrait", ariaHidden: "true" }, [...name][0]) : portrait(message.author);
   return element("header", {}, picture, label);
 }
@@ -118,6 +120,7 @@ function draw() {
   const shown = chat.messages.filter((one) => one.content || one.status);
   const title = chat.isGroup ? "Common room" : chat.metadata.name || chat.metadata.title || nameOf(chat.persona);
   $("#title").replaceChildren(portrait(chat.persona), element("span", {}, title));
+  $("#line").placeholder = `Message ${chat.isGroup ? "the common room" : nameOf(chat.persona)}`;
   $("#stop").hidden = !ownReply();
   $("#delete-chat").hidden = chat.isGroup;
   $("#rename").hidden = chat.isGroup || !shown.length;
@@ -159,8 +162,11 @@ function rename() {
   return chat.call("PATCH", "conversations", {}, { metadata: { name: $("#chat-name").value.trim() } });
 }
 
-export function leaveChatsOf(persona) {
-  if (chat.persona === persona) openChat(COMMON_ROOM);
+/** Show the characters' new names and portraits, and leave the chat of one that is among the `removed`. */
+export function followCast(removed) {
+  if (removed.includes(chat.persona)) return openChat(COMMON_ROOM);
+  articles = new Map();
+  render();
 }
 
 /** A chat without messages is not listed yet, so its shortcut gets the mark. */
@@ -178,7 +184,6 @@ function showChat({ persona, id }, messageId = "") {
   showPanel("chat");
   markOpenChat();
   composeFor(chat);
-  $("#line").placeholder = `Message ${chat.isGroup ? "the common room" : nameOf(persona)}`;
   render();
   function onChange() {
     render();

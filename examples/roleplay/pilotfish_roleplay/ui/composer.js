@@ -1,79 +1,113 @@
-// The field in which the player writes and edits. Each chat keeps its own draft.
+// The field in which the player writes and edits.
 import { keyOf } from "./activity.js";
 import { request } from "./api.js";
+import { requireCharacter } from "./characters.js";
+import { Conversation } from "./conversation.js";
 import { call, currentSession, randomId } from "./data.js";
 import { $, action } from "./dom.js";
+import { draftOf, outbox, updateDraft } from "./drafts.js";
 
-const drafts = new Map(); // by chat: its text, and the message that it edits
 let user;
 let onReplied;
 let chat;
-let editing = null;
+let editedId = null;
 let unconfirmed = null; // the last send, until the agent has confirmed it
+let isLeaving = false; // a reload fails the requests in flight, which the next page repeats
 
 export async function reply({ persona, id: conversation }, message, options = {}) {
   await request("POST", "replies", { character: persona, conversation, message, session: currentSession(), ...options });
   onReplied();
 }
 
-function show({ text = "", edited = null } = {}) {
-  editing = edited;
-  $("#line").value = text;
+function show() {
+  const { text, edit: edited } = draftOf(chat);
+  editedId = edited?.id ?? null;
+  $("#line").value = edited?.text ?? text;
   $("#say").textContent = edited ? "Save" : "Say";
   $("#cancel").hidden = !edited;
 }
 
+function keepDraft() {
+  const text = $("#line").value;
+  updateDraft(chat, editedId ? { edit: { id: editedId, text } } : { text });
+}
+
 export function edit(message) {
-  show({ text: message?.content, edited: message });
+  updateDraft(chat, { edit: message && { id: message.id, text: message.content } });
+  show();
   $("#line").focus();
 }
 
 export function composeFor(opened) {
-  if (chat) drafts.set(keyOf(chat), { text: $("#line").value, edited: editing });
   chat = opened;
-  show(drafts.get(keyOf(chat)));
+  show();
 }
 
 /** Put a message that was not sent back into its chat's draft, before what the player has typed since. */
-function restore(to, content, edited) {
-  const isOpen = keyOf(to) === keyOf(chat);
-  const since = isOpen ? $("#line").value : drafts.get(keyOf(to))?.text;
-  const draft = { text: since ? `${content}\n${since}` : content, edited };
-  if (isOpen) show(draft);
-  else drafts.set(keyOf(to), draft);
+function restore({ to, content, edited }) {
+  const since = draftOf(to).text;
+  updateDraft(to, edited ? { edit: { id: edited, text: content } } : { text: since ? `${content}\n${since}` : content });
+  if (keyOf(to) === keyOf(chat)) show();
 }
 
 /** Editing a question starts a branch, except in the group chat, where that would hide what the others have said. */
-async function submit() {
-  const [to, edited, content] = [chat, editing, $("#line").value.trim()];
-  if (!content || $("#say").disabled) return;
-  // The first attempt may have arrived although its response was lost, so a repetition keeps its ID.
-  const what = JSON.stringify([keyOf(to), edited?.id, content]);
-  if (unconfirmed?.what !== what) unconfirmed = { what, key: randomId() };
-  const id = edited?.id ?? `${user}/${unconfirmed.key}`;
-  const startsBranch = edited && !to.isGroup;
+async function store(sending, conversation, id) {
+  const { content, edited, key } = sending;
   $("#say").disabled = true;
-  edit(null); // at once, or it would clear what the player types next
   try {
-    await to.add(startsBranch ? { content, alternative_to: id, branch: true } : { content, id }, unconfirmed.key);
+    await requireCharacter(conversation.persona);
+    await conversation.add(edited && !conversation.isGroup ? { content, alternative_to: id, branch: true } : { content, id }, key);
+    outbox.put({ ...sending, isStored: true });
     unconfirmed = null;
   } catch (error) {
-    restore(to, content, edited);
+    if (!isLeaving) restore(sending);
     throw error;
   } finally {
     $("#say").disabled = false;
   }
-  if (!edited || startsBranch) await reply(to, id, { is_new: true });
-  else await call("POST", to.path("memories"), {}, { id, content, metadata: { chat: to.id } });
+}
+
+/** Both steps can be repeated, so a page that finds them unfinished after a reload does. */
+async function deliver(sending) {
+  const { to, content, edited, key } = sending;
+  const conversation = new Conversation(to.persona, to.id);
+  const id = edited ?? `${user}/${key}`;
+  outbox.put(sending);
+  try {
+    if (!sending.isStored) await store(sending, conversation, id);
+    if (!edited || !conversation.isGroup) await reply(to, id, { is_new: true });
+    else await call("POST", conversation.path("memories"), {}, { id, content, metadata: { chat: to.id } });
+  } finally {
+    if (!isLeaving) outbox.remove(sending);
+  }
+}
+
+async function submit() {
+  const [to, edited, content] = [{ persona: chat.persona, id: chat.id }, editedId, $("#line").value.trim()];
+  if (!content || $("#say").disabled) return;
+  // The first attempt may have arrived although its response was lost, so a repetition keeps its ID.
+  const what = JSON.stringify([to, edited, content]);
+  if (unconfirmed?.what !== what) unconfirmed = { what, key: randomId() };
+  updateDraft(to, edited ? { edit: null } : { text: "" }); // at once, or it would clear what the player types next
+  show();
+  $("#line").focus();
+  await deliver({ to, content, edited, key: unconfirmed.key });
+}
+
+export function resumeSending() {
+  for (const sending of outbox.all()) action(() => deliver(sending))();
 }
 
 export function startComposer(userId, onAnyReply) {
   [user, onReplied] = [userId, onAnyReply];
   $("#composer").onsubmit = action(submit);
+  $("#line").oninput = keepDraft;
   $("#line").onkeydown = (event) => {
     if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
     event.preventDefault();
     $("#composer").requestSubmit();
   };
   $("#cancel").onclick = () => edit(null);
+  addEventListener("pagehide", () => (isLeaving = true));
+  addEventListener("pageshow", () => (isLeaving = false));
 }

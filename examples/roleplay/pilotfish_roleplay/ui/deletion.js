@@ -1,6 +1,7 @@
 // Deletes messages and chats. Whatever takes more than the text that the player pointed at asks first.
 import { call } from "./data.js";
 import { ask, counted } from "./dom.js";
+import { dropDraft } from "./drafts.js";
 
 const versionsOf = (message) => message.alternatives?.length || 1;
 
@@ -27,6 +28,7 @@ export async function deleteChat(chat) {
   const size = `${chat.more ? "more than " : ""}${counted(chat.messages.length, "message")}`;
   if (!(await ask(`Delete this chat of ${size}, its other versions, and what the character remembers from it?`, "Delete it"))) return false;
   await chat.delete();
+  dropDraft(chat);
   await call("POST", chat.path("forget"), {}, { where: { chat: chat.id } });
   return true;
 }

@@ -14,13 +14,17 @@ export function notify(text) {
 export const OFFLINE = "The tavern is out of reach. Try again in a moment.";
 export const counted = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
 
-/** Resolves to whether the player agrees. */
-export function ask(question, agree, decline = "Keep it") {
+/** Resolves to "yes" or "other", or to "" if the player declines or presses Escape. */
+export function choose(question, agree, other, decline = "Cancel") {
   const dialog = $("#question");
   [dialog.returnValue, $("#question p").textContent, $("#agree").textContent, $("#decline").textContent] = ["", question, agree, decline];
+  Object.assign($("#other"), { textContent: other, hidden: !other });
   dialog.showModal();
-  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
+  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue), { once: true }));
 }
+
+/** Resolves to whether the player agrees. */
+export const ask = async (question, agree) => (await choose(question, agree, "", "Keep it")) === "yes";
 
 const running = new Set();
 

@@ -1,5 +1,5 @@
 // Signs up, or continues an account with its sign-in code. All tabs of a browser share one account.
-import { isErasing, reach, refusedToken, request, token } from "./api.js";
+import { isErasing, reach, refusedToken, request, signOut, token } from "./api.js";
 import { $, action, once } from "./dom.js";
 
 async function signUp() {
@@ -17,7 +17,11 @@ async function signIn() {
 /** Resolves once this browser has an account. */
 export function waitAtDoor() {
   const first = token();
-  addEventListener("storage", () => first && token() !== first && !isErasing() && location.reload());
+  addEventListener("storage", () => {
+    if (!first || token() === first || isErasing()) return;
+    sessionStorage.clear(); // it holds what this tab was sending for the former player
+    location.reload();
+  });
   if (first) return Promise.resolve();
   $("#name").value = new URLSearchParams(location.search).get("player") ?? "";
   $("#code").value = refusedToken();
@@ -32,7 +36,10 @@ export function waitAtDoor() {
   });
 }
 
-export function showSignInCode() {
+/** A guest account has no password, so a player who signs out needs its code to return. */
+export function showSignInCode({ isLeaving }) {
+  $("#code-purpose").textContent = isLeaving ? "Keep this sign-in code: you cannot return without it." : "Enter this sign-in code on your other device.";
+  Object.assign($("#leave"), { hidden: !isLeaving, onclick: signOut });
   $("#own-code").value = token();
   $("#code-dialog").showModal();
   $("#own-code").select();

@@ -1,9 +1,9 @@
 import { startActivity } from "./activity.js";
-import { erase, isErasing, request, signOut, token } from "./api.js";
-import { startCast } from "./cast.js";
+import { erase, isErasing, leaveAsRefused, request, token } from "./api.js";
+import { refreshCast, startCast } from "./cast.js";
 import { loadCharacters } from "./characters.js";
 import { startChat } from "./chat.js";
-import { startComposer } from "./composer.js";
+import { resumeSending, startComposer } from "./composer.js";
 import { COMMON_ROOM } from "./conversation.js";
 import { call, pause } from "./data.js";
 import { $, OFFLINE, action, ask, button, element, notify, showList, showPanel } from "./dom.js";
@@ -66,7 +66,7 @@ function connect() {
   };
   socket.onmessage = ({ data }) => Object.entries(JSON.parse(data)).forEach(([field, value]) => views[field](value));
   socket.onclose = ({ code }) => {
-    if (code === UNAUTHORIZED) return signOut();
+    if (code === UNAUTHORIZED) return leaveAsRefused();
     showStatus("Reconnecting…", "warning");
     setTimeout(connect, 1000);
   };
@@ -110,11 +110,12 @@ async function enter() {
   $("#tavern").hidden = false;
   connect();
   const [user] = token().split(".");
-  startActivity(user, refreshLists);
+  startActivity(user, refreshLists, action(refreshCast));
   startComposer(user, refreshLists);
   startChat(user, refreshLists);
   startCast(refreshLists);
   startLibrary(user);
+  resumeSending();
   await request("POST", "token"); // shows the reason if the agent cannot issue any
 }
 
@@ -127,7 +128,8 @@ $("#shade").onclick = () => showPanel("chat");
 $("#notice").onclick = () => notify("");
 document.addEventListener("keydown", ({ key }) => key === "Escape" && showPanel("chat"));
 $("#export").onclick = action(exportAccount);
-$("#other-device").onclick = showSignInCode;
+$("#other-device").onclick = () => showSignInCode({ isLeaving: false });
+$("#sign-out").onclick = () => showSignInCode({ isLeaving: true });
 $("#erase").onclick = action(eraseAccount);
 addEventListener("online", () => $("#notice").textContent === OFFLINE && notify(""));
 action(enter)();
