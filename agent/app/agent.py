@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from agent.app.config_env import redact_substitutions
 from agent.app.ineffective import ineffective_settings
-from agent.app.memory_defaults import plugin_cache_bytes, process_limit
 from agent.app.refused_writes import refused_writes
 from agent.app.registry import FEATURES
 from agent.app.settings import fingerprint, redacted
@@ -184,10 +183,11 @@ class Agent(AgentContext):
         self._install_services(settings)
         self.settings = settings
         self.plugins.inbound_services = services_of_application(settings)
-        self.plugins.memo_budget.bytes_max = plugin_cache_bytes(process_limit(os.environ))
+        self.plugins.memo_budget.clear = self.plugins.forget_results
+        self.memory.tables["plugins"] = [self.plugins.memo_budget, self.plugins.copies]
+        self.memory.tables["tokens"] = [auth.checker for auth in auth_plugins(settings, plugins) if auth.checker is not None]
         for auth in auth_plugins(settings, plugins):
             auth.declared_services = declared_services(settings, os.environ)
-            auth.limit_token_cache(self.plugins.memo_budget.bytes_max)
         self.plugins.forget_results()
         self.refused_writes = refused_writes(settings)
         self.ineffective_settings = ineffective_settings(settings, plugins, is_complete=True)

@@ -8,26 +8,23 @@ from typing import Final
 
 from msgspec import Struct, structs
 
-from agent.app.sidecar_auth import is_bundled_auth
 from agent.cache.objects.core.config import ObjectsConfig
 from agent.consensus.config import ConsensusConfig
+from agent.core.table_budget import tables_bytes
 from agent.core.units import quantity
 from agent.documents.config import DocumentsConfig
 from agent.framework.config import Settings
-from agent.proxy.plugins import memo
 from agent.runtime.cgroup import OWN, ROOT, Cgroup
 
 MIB: Final = 1024 * 1024
 RESERVED: Final = 96 * MIB
-"""For the interpreter, code and connections."""
+"""For the interpreter, code and connections, and for the tables of a plain proxy."""
 RESERVED_FOR_QDRANT: Final = 56 * MIB
 """Importing its client library."""
 RESERVED_FOR_GLOBAL_STATE: Final = 32 * MIB
 """Its log, history and snapshot, whose sizes are the same on every replica."""
 RESERVED_FOR_SECTIONS: Final = {"database": 12 * MIB, "insights": 12 * MIB}
 """About 9 MiB of imports each, and their working state."""
-PLUGIN_CACHE_SHARE: Final = 1 / 16
-"""Of the limit, for the plugins' remembered results, and again for the tokens that `auth` has verified."""
 SCALE_MIN: Final = 1 / 8
 COSTS: Final = {
     "cache.size": 1.5,
@@ -57,11 +54,6 @@ def process_limit(environ: Mapping[str, str]) -> int:
     return int(quantity(text, "size") or 0) if text else container_limit()
 
 
-def plugin_cache_bytes(limit: int) -> int:
-    """The size of each of the plugins' caches in a process with this memory limit, which is 0 if there is none."""
-    return min(int(limit * PLUGIN_CACHE_SHARE), memo.BYTES_MAX) if limit else memo.BYTES_MAX
-
-
 def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment: Collection[str]) -> Settings:
     """Scale the enabled features' defaults by one factor. Sizes that the user set stay.
 
@@ -71,7 +63,7 @@ def fit(settings: Settings, limit: int, in_file: Collection[str], in_environment
     paths = [path for path in COSTS if getattr(settings, path.partition(".")[0]) is not None and path not in in_environment]
     fixed = sum(attrgetter(path)(settings) * cost for path, cost in COSTS.items() if path in in_environment)
     wanted = sum(attrgetter(path)(defaults) * COSTS[path] for path in paths)
-    available = limit - _reserved(settings) - _plugin_caches(settings) * plugin_cache_bytes(limit) - fixed
+    available = limit - _reserved(settings, limit) - fixed
     scale = max(available / wanted, SCALE_MIN)
     if not limit:
         return settings
@@ -94,19 +86,15 @@ def _fit_search_cache(settings: Settings, spare: float) -> Settings:
     return _replace(settings, SEARCH_CACHE, min(size, settings.chat.search_cache))
 
 
-def _reserved(settings: Settings) -> int:
+def _reserved(settings: Settings, limit: int) -> int:
     reserved = RESERVED + sum(size for name, size in RESERVED_FOR_SECTIONS.items() if getattr(settings, name) is not None)
+    if settings.plugins or settings.database is not None or settings.completions is not None:
+        reserved += tables_bytes(limit)
     if settings.chat.has_qdrant_server:
         reserved += RESERVED_FOR_QDRANT
     if settings.consensus is not None and settings.consensus.hierarchy is not None and settings.consensus.role != "client":
         reserved += RESERVED_FOR_GLOBAL_STATE
     return reserved
-
-
-def _plugin_caches(settings: Settings) -> int:
-    """The number of caches: one for all remembered results, and one for each `auth` that checks tokens."""
-    token_caches = [entry for entry in settings.plugins if is_bundled_auth(entry) and entry.config.get("jwt")]
-    return 1 + len(token_caches) if settings.plugins else 0
 
 
 def _floors(settings: Settings) -> dict[str, int]:

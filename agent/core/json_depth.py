@@ -1,9 +1,10 @@
-"""Limits the nesting of JSON text before it is decoded.
+"""Limits the nesting and the number of values of JSON text before it is decoded.
 
 The decoders stop only when the C stack is nearly full, after tens of thousands of levels. Recursive Python code, clients and agents
 on Python 3.11 stop at about 1,000, and compiled code has no recursion check.
 """
 
+import re
 from itertools import accumulate
 from typing import Final
 
@@ -13,6 +14,8 @@ _OPEN: Final = ord("[")
 _AS_ARRAYS: Final = bytes.maketrans(b"{}", b"[]")
 _OTHER_BYTES: Final = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 _CHUNK_BYTES: Final = 512
+_VALUE_START: Final = re.compile(rb"""(?:[^"\[{,]++|"(?:[^"\\]++|\\.)*+")*+[\[{,]""", re.DOTALL)
+"""Up to the next bracket or comma outside strings."""
 
 
 def is_deeper(text: bytes, levels: int) -> bool:
@@ -33,6 +36,14 @@ def is_deeper(text: bytes, levels: int) -> bool:
             return True
         depth += 2 * opened - len(chunk)
     return False
+
+
+def count_values(text: bytes, count_max: int) -> int:
+    """About how many values the text has. Counting stops just above `count_max`."""
+    count = position = 0
+    while count <= count_max and (found := _VALUE_START.match(text, position)):
+        count, position = count + 1, found.end()
+    return count
 
 
 def check_body_depth(body: bytes) -> None:

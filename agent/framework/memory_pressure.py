@@ -1,10 +1,15 @@
-"""Detects that the process is close to its memory limit. Replicated keys and rooms in use cannot be evicted, so an operator must act."""
+"""Detects that the process is close to its memory limit, and sizes the tables accordingly.
+
+Replicated keys and rooms in use cannot be evicted, so an operator must act on lasting pressure.
+"""
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from agent.core import table_budget
 from agent.core.statuses import MemoryUsage
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
@@ -23,11 +28,21 @@ class MemoryPressure:
         self.used_bytes = 0
         """Resident memory without mapped files, which the kernel can reclaim."""
         self.high = False
+        self.tables: dict[str, Sequence[table_budget.Table]] = {}
+        """By kind, the tables that share one budget."""
         self._log = log
         self._statm = statm
         self._cgroup = cgroup
 
     def check(self) -> None:
+        """Call this every second."""
+        self._update_pressure()
+        total_bytes = table_budget.tables_bytes(self.limit_bytes)
+        if self.high:
+            total_bytes = int(total_bytes * table_budget.PRESSURE_SHARE)
+        table_budget.divide(total_bytes, [table for tables in self.tables.values() for table in tables])
+
+    def _update_pressure(self) -> None:
         if not self._measure():
             return
         if self.used_bytes > self.limit_bytes * RECOVERED_SHARE:

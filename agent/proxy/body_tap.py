@@ -1,14 +1,22 @@
 """Copies a request's body for plugins and mirrors while it streams to the upstream."""
 
 from collections.abc import Callable
-from typing import Final, Protocol
 
-COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on all in-flight body copies together, because per-request limits do not bound the total."""
+from agent.core.table_budget import TABLES_BYTES_MAX
 
 
-class CopyBudget(Protocol):
-    copied: int
+class CopyBudget:
+    """The memory for all copies in flight, because per-request limits do not bound the total.
+
+    Copies count as a table, since one may be dropped. In the byte budget, mirrors could make a guard refuse requests.
+    """
+
+    def __init__(self) -> None:
+        self.bytes_max = TABLES_BYTES_MAX
+        self.used_bytes = 0
+
+    def resize(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
 
 
 class BodyTap:
@@ -23,11 +31,11 @@ class BodyTap:
 
     def add(self, piece: bytes) -> None:
         self._size += len(piece)
-        if self._size > self._limit or self._budget.copied + len(piece) > COPIES_BYTES_MAX:
+        if self._size > self._limit or self._budget.used_bytes + len(piece) > self._budget.bytes_max:
             self.release()
         elif self._pieces is not None:
             self._pieces.append(piece)
-            self._budget.copied += len(piece)
+            self._budget.used_bytes += len(piece)
 
     def end(self) -> None:
         """Deliver the complete body."""
@@ -37,5 +45,5 @@ class BodyTap:
 
     def release(self) -> None:
         """Drop what has been copied."""
-        self._budget.copied -= sum(map(len, self._pieces or ()))
+        self._budget.used_bytes -= sum(map(len, self._pieces or ()))
         self._pieces = None

@@ -53,7 +53,7 @@ def copy_request(exchange: Exchange, first: Destination, served: Destination, mi
     deliver: Any = partial(_deliver, exchange, source, services)
     if served.policy.reads_prompts:  # the service that the body's model selects may yet refuse it
         deliver = partial(path.loop.call_soon, deliver)
-    tap = BodyTap(path.plugins, max(limits), deliver)
+    tap = BodyTap(path.plugins.copies, max(limits), deliver)
     for piece in exchange.held_body:
         tap.add(piece)
     if exchange.connection.body_complete:

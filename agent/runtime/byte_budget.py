@@ -1,4 +1,4 @@
-"""One budget for the requests and responses that the process holds: on every API listener, and on behalf of other agents.
+"""One budget for the requests and responses that the process holds: on every API listener, for plugins and SQL, and for other agents.
 
 A claim fits if the budget has room, or else if its `Use` is within a guaranteed share. So slow readers cannot stop writes, nor long model
 calls anything else. Claims that do not fit wait, and senders take turns. Small messages are not counted, and never wait.
@@ -30,8 +30,13 @@ class Use(Enum):
     """Beyond the listener's ordinary limit."""
     WAITING_REQUEST = auto()
     """The start of a request, read before it turned out that the rest must wait."""
+    PLUGIN_REQUEST = auto()
+    LARGE_PLUGIN_REQUEST = auto()
+    SQL_MESSAGE = auto()
+    LARGE_SQL_MESSAGE = auto()
     RESPONSE = auto()
     BROWSER_RESPONSE = auto()
+    PLUGIN_RESPONSE = auto()
 
 
 class Claim:
@@ -51,8 +56,9 @@ class Claim:
             self.budget.add(self.use, change)
 
     def grow(self, size: int) -> bool:
-        """Return whether there was room for this many more bytes."""
-        if not self.budget.fits(self.use, size):
+        """Return whether there was room for this many more bytes. As in `fits`, a use's only claim may have any size."""
+        is_alone = self.budget.used_by[self.use] == self.size
+        if not is_alone and not self.budget.fits(self.use, size):
             return False
         self.resize(self.size + size)
         return True

@@ -91,11 +91,6 @@ class Auth(Plugin):
         """Read by the agent, which is not ready while valid tokens would be refused."""
         return self._provider_keys is not None and self._provider_keys.are_awaited()
 
-    def limit_token_cache(self, bytes_max: int) -> None:
-        """Called by the agent, with a share of its memory limit."""
-        if self.checker is not None:
-            self.checker.remembered_bytes_max = bytes_max
-
     def named_services(self) -> dict[str, str]:
         return {f"services[{index}]": name for index, name in enumerate(self.config.services)}
 

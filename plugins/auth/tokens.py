@@ -14,8 +14,8 @@ import jwt
 
 from plugins.auth.config import Jwt
 
-REMEMBERED_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Memory for the claims of tokens with a verified signature, about 12,000 usual ones. Their times are still checked on every request."""
+INITIAL_BYTES_MAX: Final = 4 * 1024 * 1024
+"""For the claims of verified tokens, until the agent calls `resize`. Their times are still checked on every request."""
 ENTRY_BYTES: Final = 600
 BYTES_PER_CHARACTER: Final = 5
 """Decoded claims take about this much for each character of their encoded form."""
@@ -65,8 +65,8 @@ class TokenChecker:
         self._issuers = _as_tuple(config.issuer)
         self._keys: list[Key] = []
         self._remembered: OrderedDict[bytes, tuple[dict[str, Any], int]] = OrderedDict()
-        self._remembered_bytes = 0
-        self.remembered_bytes_max = REMEMBERED_BYTES_MAX
+        self.used_bytes = 0
+        self._bytes_max = INITIAL_BYTES_MAX
         self._sources: dict[str, list[Key]] = {}
         if config.secret:
             self._sources["secret"] = [_secret(config.secret.encode("utf-8"), "jwt.secret")]
@@ -111,7 +111,7 @@ class TokenChecker:
     def _apply_sources(self) -> None:
         self._keys = [key for keys in self._sources.values() for key in keys]
         self._remembered.clear()
-        self._remembered_bytes = 0
+        self.used_bytes = 0
 
     def claims(self, token: str) -> dict[str, Any]:
         """Return the claims of a currently valid token. Raises TokenError."""
@@ -126,11 +126,16 @@ class TokenChecker:
         claims = self._verified(token)
         size = ENTRY_BYTES + BYTES_PER_CHARACTER * len(token.split(".")[1])
         self._remembered[mark] = claims, size
-        self._remembered_bytes += size
-        while self._remembered_bytes > self.remembered_bytes_max:
-            _, (_, freed) = self._remembered.popitem(last=False)
-            self._remembered_bytes -= freed
+        self.used_bytes += size
+        self.resize(self._bytes_max)
         return claims
+
+    def resize(self, bytes_max: int) -> None:
+        """Limit the memory for remembered tokens. The agent calls this with a share of its memory limit."""
+        self._bytes_max = bytes_max
+        while self.used_bytes > bytes_max:
+            _, (_, freed) = self._remembered.popitem(last=False)
+            self.used_bytes -= freed
 
     def expires_at(self, claims: dict[str, Any]) -> float:
         return int(claims["exp"]) + self.config.leeway if "exp" in claims else inf

@@ -18,7 +18,6 @@ from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
 from agent.runtime.peers.wire import SERVICE, Frame
 from agent.runtime.request_table import RequestTable, fail
-from agent.runtime.shielding import shielded
 
 if TYPE_CHECKING:
     from agent.runtime.tls.mutual import MutualTls
@@ -181,7 +180,9 @@ class Channel:
                 await asyncio.wait((pending.answer, pending.interim), return_when=asyncio.FIRST_COMPLETED)
             if not pending.answer.done():
                 async with asyncio.timeout_at(final_at):
-                    await shielded(pending.answer)
+                    await asyncio.wait((pending.answer,))
+            if isinstance(error := pending.answer.exception(), PeerRequestError):
+                raise PeerRequestError(error.reason)  # the traceback of `error` would hold `pending`, which holds `error`
             return pending.answer.result()
         except TimeoutError:
             raise PeerRequestError("timeout") from None

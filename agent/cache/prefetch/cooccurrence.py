@@ -8,7 +8,7 @@ import re
 from collections import OrderedDict
 from typing import Final
 
-from agent.cache.prefetch.markov import HALVE_AT, SEEN_MIN, Prediction
+from agent.cache.prefetch.markov import HALVE_AT, SEEN_MIN, Prediction, evict_oldest
 
 MARK: Final = b"\x01"
 """The placeholder for the subject."""
@@ -47,20 +47,20 @@ class _Kind:
 class Cooccurrence:
     """An alternative to `Markov` that predicts reads within the subject's next WINDOW reads."""
 
-    def __init__(self, kinds_max: int) -> None:
-        self.kinds_max = kinds_max
+    def __init__(self) -> None:
         self._kinds: OrderedDict[bytes, _Kind] = OrderedDict()
         """In LRU order, most recent last."""
 
     def __len__(self) -> int:
         return len(self._kinds)
 
+    def evict(self) -> None:
+        evict_oldest(self._kinds)
+
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None:
         """Record that this kind followed those in `trail`, which is ordered oldest first."""
         own = self._kinds.pop(key, None)
         if own is None:
-            if len(self._kinds) >= self.kinds_max:
-                del self._kinds[next(iter(self._kinds))]
             own = _Kind()
         self._kinds[key] = own
         own.seen += 1

@@ -1,12 +1,13 @@
 """Predicts a visitor's next key with Markov chains of order 1 to `ORDERS`, learned from all visitors.
 
 The longest sufficiently frequent context takes priority, and shorter ones fill in (prediction by partial matching: Cleary and Witten,
-IEEE Transactions on Communications 32(4), 1984; Palpanas and Mendelzon, WCW 1999). Tables are bounded: Space-Saving keeps each
-context's top successors, and unused contexts are evicted first.
+IEEE Transactions on Communications 32(4), 1984; Palpanas and Mendelzon, WCW 1999). Space-Saving keeps each
+context's top successors, and the planner evicts the contexts that have been unused longest.
 """
 
 from collections import OrderedDict
-from typing import Final, NamedTuple, Protocol
+from math import ceil
+from typing import Any, Final, NamedTuple, Protocol
 
 ORDERS: Final = 2
 SUCCESSORS: Final = 8
@@ -15,6 +16,13 @@ SEEN_MIN: Final = 3
 """Minimum occurrences before a context is used for predictions."""
 HALVE_AT: Final = 512
 """A context's counts are halved when their total reaches this, so that old patterns fade."""
+EVICTED_PART: Final = 16
+"""One eviction drops one in this many of a table's entries."""
+
+
+def evict_oldest(table: OrderedDict[Any, Any]) -> list[Any]:
+    """Shrink a table that is in LRU order, and return the dropped keys."""
+    return [table.popitem(last=False)[0] for _ in range(ceil(len(table) / EVICTED_PART))]
 
 
 class Prediction(NamedTuple):
@@ -54,21 +62,25 @@ class Learner(Protocol):
 
     def __len__(self) -> int: ...
 
+    def evict(self) -> None: ...
+
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None: ...
 
     def guess(self, trail: tuple[bytes, ...]) -> list[Prediction]: ...
 
 
 class Markov:
-    """Markov chains with at most `contexts_max` contexts across all orders."""
+    """Markov chains of all orders."""
 
-    def __init__(self, contexts_max: int) -> None:
-        self.contexts_max = contexts_max
+    def __init__(self) -> None:
         self._contexts: OrderedDict[tuple[bytes, ...], _Context] = OrderedDict()
         """In LRU order, most recent last."""
 
     def __len__(self) -> int:
         return len(self._contexts)
+
+    def evict(self) -> None:
+        evict_oldest(self._contexts)
 
     def learn(self, trail: tuple[bytes, ...], key: bytes) -> None:
         """Record that `key` followed `trail`. Only the last ORDERS keys of the trail are used."""
@@ -77,8 +89,6 @@ class Markov:
             name = trail[-order:]
             context = contexts.pop(name, None)
             if context is None:
-                if len(contexts) >= self.contexts_max:
-                    del contexts[next(iter(contexts))]
                 context = _Context()
             contexts[name] = context
             context.add(key)
@@ -105,11 +115,12 @@ class Markov:
 
 
 class VisitorHistories:
-    """The last `keys` keys of up to `visitors_max` visitors. A visitor's history resets after `gap_s` of inactivity."""
+    """The last `keys` keys of each visitor. A visitor's history resets after `gap_s` of inactivity."""
 
-    def __init__(self, visitors_max: int, gap_s: float, keys: int = ORDERS + 1) -> None:
+    def __init__(self, gap_s: float, keys: int = ORDERS + 1) -> None:
         self.keys = keys
-        self.visitors_max = visitors_max
+        self.name_bytes = 0
+        """The total length of the visitors' names."""
         self.gap_s = gap_s
         self._trails: OrderedDict[bytes, tuple[float, tuple[bytes, ...]]] = OrderedDict()
         """In LRU order, most recent last."""
@@ -117,15 +128,18 @@ class VisitorHistories:
     def __len__(self) -> int:
         return len(self._trails)
 
+    def evict(self) -> None:
+        self.name_bytes -= sum(map(len, evict_oldest(self._trails)))
+
     def step(self, visitor: bytes, key: bytes, now: float) -> tuple[bytes, ...] | None:
         """Record a request and return the visitor's previous keys, oldest first, or None if it repeats the last key."""
+        if visitor not in self._trails:
+            self.name_bytes += len(visitor)
         at, trail = self._trails.pop(visitor, (now, ()))
         if now - at > self.gap_s:
             trail = ()
         elif trail and trail[-1] == key:
             self._trails[visitor] = (now, trail)
             return None
-        if len(self._trails) >= self.visitors_max:
-            del self._trails[next(iter(self._trails))]
         self._trails[visitor] = (now, (*trail, key)[-self.keys :])
         return trail

@@ -11,17 +11,22 @@ from typing import Final, NamedTuple
 
 from agent.cache.prefetch.cooccurrence import MARK, WINDOW, Cooccurrence
 from agent.cache.prefetch.cost_model import Budget, Price, gain_ms
-from agent.cache.prefetch.markov import Learner, Markov, VisitorHistories
+from agent.cache.prefetch.markov import EVICTED_PART, Learner, Markov, VisitorHistories, evict_oldest
 from agent.cache.prefetch.samples import Calibration, Features, PredictorComparison, Reservoir
 from agent.cache.prefetch.status import PrefetchCounts
 from agent.core.models.forest import Forest
 from agent.core.spacesaving import SpaceSaving
+from agent.core.table_budget import TABLES_BYTES_MAX
 
 WATCHED_MAX: Final = 4_096
 """Maximum tracked predictions, and maximum prefetched objects awaiting use."""
 SHADOW: Final = 8
 """One in this many predictions that are not prefetched is still tracked."""
-BANNED_MAX: Final = 4_096
+KEY_BYTES: Final = 500
+"""With the caller's request for that key. This and the next sizes leave out the keys' own bytes."""
+CONTEXT_BYTES: Final = 550
+VISITOR_BYTES: Final = 350
+SAMPLE_BYTES: Final = 400
 SMOOTHING: Final = 0.25
 """Weight of the latest visit in a key's average size and cost."""
 PACED: Final = 64
@@ -114,9 +119,6 @@ class Planner:
         *,
         keep_s: float = 30.0,
         gap_s: float = 300.0,
-        visitors_max: int = 10_000,
-        contexts_max: int = 50_000,
-        keys_max: int = 50_000,
         samples_max: int = 10_000,
         ranker: Forest | None = None,
         named: bool = False,
@@ -127,8 +129,8 @@ class Planner:
         self.use(ranker)
         self._chain_calibration = Calibration()
         """Calibrates the chain's probabilities."""
-        self.chain: Learner = Cooccurrence(contexts_max) if named else Markov(contexts_max)
-        self.trails = VisitorHistories(visitors_max, gap_s, WINDOW) if named else VisitorHistories(visitors_max, gap_s)
+        self.chain: Learner = Cooccurrence() if named else Markov()
+        self.trails = VisitorHistories(gap_s, WINDOW) if named else VisitorHistories(gap_s)
         self.budget = budget
         self.price = price
         self.keep_s = keep_s
@@ -136,7 +138,9 @@ class Planner:
         self._likely_least = likely_least
         self._holds = holds
         self._random_below = random_below
-        self._keys_max = keys_max
+        self._bytes_max = TABLES_BYTES_MAX
+        self._key_bytes = 0
+        """The total length of the known keys."""
         self._known: OrderedDict[bytes, _KeyStats] = OrderedDict()
         self._watched: OrderedDict[bytes, _Watched] = OrderedDict()
         self._fetched: OrderedDict[bytes, tuple[float, int]] = OrderedDict()
@@ -151,6 +155,32 @@ class Planner:
         self.comparison = PredictorComparison()
         self._ranker_calibration = Calibration()
 
+    @property
+    def key_count(self) -> int:
+        """How many of the most recently visited keys it knows."""
+        return len(self._known)
+
+    @property
+    def used_bytes(self) -> int:
+        """An estimate, in which each entry holds copies of keys of the mean length."""
+        mean_length = self._key_bytes // max(len(self._known), 1)
+        keys = (len(self._known) + len(self._banned)) * (KEY_BYTES + 2 * mean_length)
+        contexts = len(self.chain) * (CONTEXT_BYTES + mean_length)
+        visitors = len(self.trails) * (VISITOR_BYTES + self.trails.keys * mean_length) + self.trails.name_bytes
+        samples = (len(self.samples.rows) + len(self._watched)) * SAMPLE_BYTES
+        return keys + contexts + visitors + samples
+
+    def resize(self, bytes_max: int) -> None:
+        """Drop the oldest part of every table until they fit, so that they all reach about equally far back."""
+        self._bytes_max = bytes_max
+        while self._known and self.used_bytes > bytes_max:
+            self._key_bytes -= sum(map(len, evict_oldest(self._known)))
+            evict_oldest(self._banned)
+            evict_oldest(self._watched)
+            self.chain.evict()
+            self.trails.evict()
+            del self.samples.rows[: len(self.samples.rows) // EVICTED_PART]
+
     def expects(self, key: bytes) -> bool:
         """Return whether the key was prefetched and has not been used yet."""
         return key in self._fetched
@@ -164,6 +194,7 @@ class Planner:
         stats = self.stats
         stats.visits += 1
         self._expire(now)
+        self.resize(self._bytes_max)
         watched = self._watched.pop(key, None)
         if watched is not None:
             self._record_outcome(watched, requested=True)
@@ -253,15 +284,12 @@ class Planner:
             return
         self.stats.failed += 1
         self._fetched.pop(key, None)
-        if len(self._banned) >= BANNED_MAX:
-            del self._banned[next(iter(self._banned))]
         self._banned[key] = now + 20.0 * self.keep_s
 
     def _note(self, key: bytes, now: float, size: int, cost_ms: float) -> None:
         known = self._known.pop(key, None)
         if known is None:
-            if len(self._known) >= self._keys_max:
-                del self._known[next(iter(self._known))]
+            self._key_bytes += len(key)
             known = _KeyStats(size, cost_ms, now)
         else:
             known.asked = 1.0 + known.asked * exp((known.at - now) / FADE_S)

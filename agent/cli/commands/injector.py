@@ -28,6 +28,7 @@ from agent.fleet.injector.containers import environment
 from agent.fleet.injector.inherited_proxy import Objects, resolve_inherited_proxy, sets_proxy
 from agent.fleet.injector.pod import PASS_ALL, inject
 from agent.fleet.injector.policy import Namespace
+from agent.runtime.byte_budget import shared_budget
 from agent.runtime.log import Logger
 
 if TYPE_CHECKING:
@@ -139,6 +140,7 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
     from agent.runtime.sockets import open_files
 
     open_files()
+    shared_budget().follow(process_limit(os.environ))
     webhook = Webhook(config, agent_configs, log, render_injector, SIDECAR_PORTS)
     addresses = {}
     async with asyncio.TaskGroup() as tasks, AsyncExitStack() as cleanup:  # a crashed task ends the process

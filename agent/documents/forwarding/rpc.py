@@ -102,6 +102,7 @@ class Rpc:
             if not future.done() or future.cancelled():
                 self._pieces.get(peer, {}).pop((True, number), None)
                 self._network.forward(peer, encode(Part(number, is_response=False, operation="", data=b"")))
+            del future  # its error's traceback holds this frame and the callers', whose responses would wait for a garbage collection
 
     def notify(self, peer: str, operation: str, payload: bytes) -> None:
         """Send a request that has no response. It is lost if the connection is."""

@@ -46,6 +46,7 @@ class ChatFeature(Feature):
         routes = agent.require(DOCUMENT_ROUTES)
         config = agent.settings.completions or CompletionsConfig()
         catalog = Catalog(config, _load_characters(config), routes.call, agent.require(API).config.timeout)
+        agent.memory.tables["characters"] = [catalog]
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.roleplay.chat.owner import ChatOwner
 

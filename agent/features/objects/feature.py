@@ -194,6 +194,7 @@ class ObjectsFeature(Feature):
             ahead = service.ahead = ObjectPrefetcher(service, config.ahead, SystemRandom().randrange)
             service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
             service.endings.append(ahead.stop)
+            agent.memory.tables["object prefetch"] = [ahead.planner]
         server.mount(endpoints.API, ObjectsApi(service, server, start_isolation(agent, service)))
         service.start()
         agent.provide(OBJECTS, service)

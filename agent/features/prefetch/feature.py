@@ -20,6 +20,7 @@ class PrefetchFeature(Feature):
                 return
             prefetcher = agent.provide(PREFETCHER, Prefetcher(agent.path, lambda: agent.addresses["egress"][0], SystemRandom().randrange))
         prefetcher.install({name: (policy, Path(policy.model).read_bytes() if policy.model else b"") for name, policy in wanted.items()})
+        agent.memory.tables["prefetch"] = list(prefetcher.services.values())
 
     def collect(self, families: Families) -> None:
         prefetch_metrics(families, self.agent)

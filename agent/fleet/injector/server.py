@@ -21,6 +21,7 @@ from agent.fleet.injector.issuer import Issuer
 from agent.fleet.injector.pod import Injected, inject
 from agent.fleet.injector.policy import Namespace, for_namespace, has_fleet_keys
 from agent.fleet.injector.review import BadReview, answer, answer_namespace, answer_service
+from agent.fleet.injector.review_limits import REVIEW_BYTES_MAX, limit_reviews
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
 from agent.runtime.bodies import read_json
 from agent.runtime.log import Logger
@@ -28,8 +29,6 @@ from agent.runtime.runner import make_runner
 from agent.runtime.tls.cert_reload import ReloadingFiles
 from agent.runtime.trust import load_certificate, server_context
 
-REVIEW_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The API server accepts 3 MiB requests, and a review contains the object at most twice."""
 SYNC_WAIT_S: Final = 60.0
 """How long readiness waits for discovery. After that, injection matters more."""
 UID_RANGE: Final = "openshift.io/sa.scc.uid-range"
@@ -144,7 +143,7 @@ class Webhook:
     async def start(self) -> None:
         """Raises OSError if it cannot read the certificate or listen."""
         certificate = self.stats.certificate = Certificate(self._config.certificate, self._config.key)
-        app = web.Application(client_max_size=REVIEW_BYTES_MAX)
+        app = web.Application(client_max_size=REVIEW_BYTES_MAX, middlewares=[web.middleware(partial(limit_reviews, self.stats.reviews))])
         app.router.add_post("/inject", self._inject)
         app.router.add_post("/namespace", partial(_validate, lambda review: answer_namespace(review, self._latest)))
         app.router.add_post("/service", partial(_validate, answer_service))

@@ -29,8 +29,6 @@ from agent.proxy.sink import ResponseSink
 from agent.runtime.http_client import client_session
 from agent.runtime.task_set import TaskSet
 
-KEYS_MAX: Final = 20_000
-"""Maximum keys per service whose request details are remembered."""
 SENT: Final = (b"accept", b"accept-language", b"accept-encoding", b"user-agent")
 """Headers copied from the triggering request, because responses commonly vary on them."""
 PURPOSE: Final = ("Sec-Purpose", "prefetch")
@@ -76,7 +74,6 @@ class ServicePlan:
             random,
             keep_s=policy.keep,
             gap_s=policy.gap,
-            keys_max=KEYS_MAX,
             ranker=parse(model) if model else None,
         )
 
@@ -86,6 +83,19 @@ class ServicePlan:
         if self.planner.ranker is None:
             return ""
         return "trained" if self.given else self.policy.model
+
+    @property
+    def used_bytes(self) -> int:
+        return self.planner.used_bytes
+
+    def resize(self, bytes_max: int) -> None:
+        self.planner.resize(bytes_max)
+        self._drop_unknown_requests()
+
+    def _drop_unknown_requests(self) -> None:
+        """The planner's keys are in the same order."""
+        while len(self._requests) > self.planner.key_count:
+            self._requests.popitem(last=False)
 
     def visitor(self, exchange: Exchange) -> bytes:
         if not self._field:
@@ -114,8 +124,6 @@ class ServicePlan:
         requests = self._requests
         request = requests.pop(key, None)
         if request is None:
-            if len(requests) >= KEYS_MAX:
-                del requests[next(iter(requests))]
             request = RequestTemplate(head.authority, head.target, tuple(site_fields(head)) if head.flags & f.SITE else ())
         requests[key] = request
         # A response that was never stored gets zero cost and is not prefetched: it may be uncacheable.
@@ -124,6 +132,7 @@ class ServicePlan:
         self._head = head
         keys = self.planner.visit(visitor, key, perf_counter(), held=held, size=size, cost_ms=cost_ms)
         self._head = None
+        self._drop_unknown_requests()
         found = []
         for each in keys:
             known = requests.get(each)

@@ -50,6 +50,7 @@ class PluginContext:
             return await pending.reply
         finally:
             pending.cancel()
+            del pending  # its error's traceback holds this frame, and the hook's with its body
 
     def counter(self, name: str, description: str, labels: Sequence[str] = ()) -> Counter:
         return self._host.metrics.define(self._entry.name, Counter(name, description, labels))

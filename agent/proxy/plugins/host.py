@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from agent.hooks import HOOKS, CacheStoreView, Headers, Plugin, RequestView, UpstreamResult
 from agent.hooks.metrics import MetricRegistry
+from agent.proxy.body_tap import CopyBudget
 from agent.proxy.config import PluginConfig
 from agent.proxy.http.edits import HeaderEdits
 from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.backlog import Backlog, StepTimer
-from agent.proxy.plugins.body_memory import BodyMemory
 from agent.proxy.plugins.changes import CheckedAnswer, Decision, RequestEdit
 from agent.proxy.plugins.checks import (
     checked_body_verdict,
@@ -95,8 +95,6 @@ class PluginHost:
         self.awaits = False
         """Whether an `on_request` is async, so that each request needs a task."""
         self.metrics = MetricRegistry()
-        self.body_memory = BodyMemory()
-        self.memo_budget = MemoBudget()
         self.caller: Callable[[str, str, str, Headers, bytes, int], PendingCall] | None = None
         self.has_ingress = False
         """Whether the agent is a sidecar, so that local callers are its own application."""
@@ -105,8 +103,8 @@ class PluginHost:
         self.copy_sender: Sender | None = None
         """Sends copies of the request whose body the plugins are receiving."""
         self.watch: Watchdog | None = None
-        self.copied = 0
-        """Total bytes of in-flight request bodies buffered for plugins."""
+        self.copies = CopyBudget()
+        self.memo_budget = MemoBudget()
         self.sender: Sender | None = None
         self.downloader: Callable[[str, int, Mapping[str, str], str, str], Awaitable[bytes]] | None = None
         self.services: Mapping[str, object] = {}

@@ -6,17 +6,19 @@ walks the tree, and gets that result only if each read gives the same value. So 
 without conditions once in all.
 """
 
+from collections.abc import Callable
 from time import time
 from typing import Any, Final
 
 from agent.core.http.fields import value_of
+from agent.core.table_budget import TABLES_BYTES_MAX
 from agent.proxy.http.spellings import Spellings
 from agent.proxy.plugins.hook_input import HookInput
 
-BYTES_MAX: Final = 16 * 1024 * 1024
-"""For all hooks together, unless the memory limit asks for less. That is about 10,000 usual tokens."""
 GUARANTEED_BYTES: Final = 64 * 1024
 """For each hook, so that one with many results cannot keep out another's few."""
+EXCESS_MAX: Final = 1.25
+"""Memos cannot drop single results, so a smaller budget empties them only once they exceed it by this factor."""
 LEAF_BYTES: Final = 600
 BRANCH_BYTES: Final = 350
 USES_PER_RESULT: Final = 8
@@ -144,8 +146,15 @@ class MemoBudget:
     """The memory that the memos of an agent's plugins share."""
 
     def __init__(self) -> None:
-        self.bytes_max = BYTES_MAX
+        self.bytes_max = TABLES_BYTES_MAX
         self.used_bytes = 0
+        self.clear: Callable[[], None] | None = None
+        """Empties them all."""
+
+    def resize(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        if self.clear is not None and self.used_bytes > bytes_max * EXCESS_MAX:
+            self.clear()
 
 
 class ResultMemo:

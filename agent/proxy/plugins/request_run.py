@@ -20,10 +20,18 @@ from agent.proxy.plugins.inflater import BodyTooLarge, Inflater, UnreadableBody
 from agent.proxy.plugins.record import LoadedPlugin
 from agent.proxy.plugins.text_hooks import apply_text_hooks, is_model_call
 from agent.proxy.sink import Failure
+from agent.runtime.api.admission import BodyAdmission
+from agent.runtime.byte_budget import Use, shared_budget
 from agent.runtime.timer_wheel import Alarm
 
 UPLOAD_S: Final = 60.0
 """Slow uploads must not occupy the shared memory for long."""
+ROOM_WAIT_S: Final = UPLOAD_S / 2
+PARSED_COST: Final = 8
+"""Bytes of the budget for each byte of a body. A hook holds its parsed form too, and one emoji gives a string four bytes a character."""
+LARGE_BODY_BYTES: Final = 65_536
+"""Larger bodies wait in a queue of their own, so that a burst of them delays no ordinary request."""
+_NO_ROOM: Final = Failure(503, flags.OVERFLOW, "no room for another body that a plugin reads", 1.0)
 _CONTINUE: Final = parse_response_head(b"HTTP/1.1 100 Continue\r\n\r\n", b"POST")
 
 
@@ -37,7 +45,8 @@ class BodyReader:
 
     def __init__(self, exchange: Exchange, decision: Decision, set_deadline: Callable[[float], None]) -> None:
         self._open: tuple[Exchange, Decision, Callable[[float], None]] | None = (exchange, decision, set_deadline)
-        self._memory = exchange.path.plugins.body_memory
+        self._admission: BodyAdmission | None = None
+        self._counted_bytes = 0
 
     async def read(self, bytes_max: int) -> bytes:
         """Return the decoded body. If that is impossible, refuse the request and raise CancelledError."""
@@ -60,10 +69,14 @@ class BodyReader:
     async def _receive(self, exchange: Exchange, decision: Decision, bytes_max: int) -> bytes:
         limit = min(bytes_max, decision.body_bytes_max or bytes_max)
         inflater = Inflater(decision.head.get(b"content-encoding"))
-        self._check_size(exchange, limit)
+        if max(exchange.head.content_length, exchange.body_bytes) > limit:
+            raise BodyTooLarge
+        upload_deadline = exchange.path.loop.time() + UPLOAD_S
+        admission = await self._wait_for_room(exchange)
         if not exchange.connection.body_complete:
+            admission.expect_more()
             try:
-                async with asyncio.timeout(UPLOAD_S):
+                async with asyncio.timeout_at(upload_deadline):
                     await self._wait_for_upload(exchange, limit)
             except TimeoutError:
                 _refuse(exchange, Failure(408, flags.DOWNSTREAM_TIMEOUT, f"the body did not arrive within {UPLOAD_S:g} s"))
@@ -72,11 +85,26 @@ class BodyReader:
             exchange.held_body = [received]  # so that the pieces are not kept as a second copy
         body = inflater.whole(received, bytes_max)
         self._hold(exchange, len(body))
+        admission.finish(PARSED_COST * self._counted_bytes)
         return body
 
-    async def _wait_for_upload(self, exchange: Exchange, limit: int) -> None:
-        if exchange.body_waiter is not None:
+    async def _wait_for_room(self, exchange: Exchange) -> BodyAdmission:
+        """Reserve the body's expected size in the byte budget. Meanwhile, flow control holds back the rest of it."""
+        if self._admission is not None:
             raise RuntimeError("another task is waiting for request.body()")
+        expected_bytes = max(exchange.head.content_length, exchange.body_bytes)
+        if exchange.head.content_length <= 0 and not exchange.connection.body_complete:
+            expected_bytes = max(expected_bytes, LARGE_BODY_BYTES)
+        use = Use.LARGE_PLUGIN_REQUEST if expected_bytes > LARGE_BODY_BYTES else Use.PLUGIN_REQUEST
+        decided = asyncio.Event()
+        admission = self._admission = BodyAdmission(shared_budget(), exchange.path.loop, decided.set)
+        admission.reserve(use, PARSED_COST * expected_bytes, exchange.body_bytes, ROOM_WAIT_S)
+        if admission.is_waiting:
+            await decided.wait()
+        self._hold(exchange, exchange.body_bytes)
+        return admission
+
+    async def _wait_for_upload(self, exchange: Exchange, limit: int) -> None:
         progress = asyncio.Event()
         exchange.body_waiter = progress.set
         try:
@@ -86,25 +114,26 @@ class BodyReader:
             while not exchange.connection.body_complete:
                 await progress.wait()
                 progress.clear()
-                self._check_size(exchange, limit)
+                if exchange.body_bytes > limit:
+                    raise BodyTooLarge
+                self._hold(exchange, exchange.body_bytes)
         finally:
             exchange.body_waiter = None
 
-    def _check_size(self, exchange: Exchange, limit: int) -> None:
-        if max(exchange.head.content_length, exchange.body_bytes) > limit:
-            raise BodyTooLarge
-        self._hold(exchange, exchange.body_bytes)
-
     def _hold(self, exchange: Exchange, size: int) -> None:
-        if self._open is None:  # the hook has returned, and left this task behind
+        if self._open is None or self._admission is None:  # the hook has returned, and left this task behind
             raise asyncio.CancelledError
-        if not self._memory.hold(self, size):
-            _refuse(exchange, Failure(503, flags.OVERFLOW, "no room for another body that a plugin reads", 1.0))
+        if size > self._counted_bytes:
+            self._admission.on_received(PARSED_COST * (size - self._counted_bytes))
+            self._counted_bytes = size
+        if self._admission.is_refused:
+            _refuse(exchange, _NO_ROOM)
 
     def close(self) -> None:
         """Release the memory, and break the reference cycle through the request's views."""
         self._open = None
-        self._memory.release(self)
+        if self._admission is not None:
+            self._admission.close()
 
 
 def _refuse(exchange: Exchange, failure: Failure) -> NoReturn:

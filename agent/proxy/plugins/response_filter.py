@@ -18,6 +18,7 @@ from agent.proxy.plugins.host import RequiredPluginFault
 from agent.proxy.plugins.inflater import BodyTooLarge, Inflater, UnreadableBody
 from agent.proxy.plugins.record import LoadedPlugin
 from agent.proxy.sink import Failure
+from agent.runtime.byte_budget import Use, shared_budget
 
 _FIELDS_MAX: Final = 65_536
 """The upstream's limit has already been applied."""
@@ -46,6 +47,7 @@ class FilteredResponse:
         self._inflater = Inflater(None)
         self._stream: JsonLines | None = None
         self._body = bytearray()
+        self._claim = shared_budget().take(Use.PLUGIN_RESPONSE, 0)
 
     def begin(self) -> None:
         exchange = self._exchange
@@ -118,7 +120,7 @@ class FilteredResponse:
     def close(self) -> None:
         self._exchange = None
         self._body = bytearray()
-        self._host.body_memory.release(self)
+        self._claim.release()
 
     def _detach(self, exchange: Exchange) -> None:
         exchange.body_filter = None
@@ -127,7 +129,9 @@ class FilteredResponse:
     def _hold(self, size: int) -> None:
         if size > self._bytes_max:
             raise BodyTooLarge
-        if not self._host.body_memory.hold(self, size):
+        if size <= self._claim.size:
+            self._claim.resize(size)
+        elif not self._claim.grow(size - self._claim.size):
             raise NoRoom
 
     def _fail(self, exchange: Exchange, problem: Exception) -> None:

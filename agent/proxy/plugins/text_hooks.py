@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from inspect import isawaitable
-from sys import getsizeof
 from typing import Final
 
 from agent.hooks import PromptText, Refusal, RequestView
@@ -118,7 +117,7 @@ async def _decoded[Result](work: Callable[[bytes], Result], body: bytes) -> Resu
 
 
 async def screen_body(host: PluginHost, request: RequestView, body: bytes, admitted: Sequence[str] | None) -> bytes | Refusal:
-    """Return the body to send. While the hooks wait, only the texts are kept beside it.
+    """Return the body to send. While the hooks wait, only the texts are kept beside it, within its reader's claim on the byte budget.
 
     `admitted` is set for a stored chat, and lists the user's texts that the hooks have seen, the newest last. The rest of that prompt
     comes from storage. A refused text is left out there, since it would otherwise fail every later turn.
@@ -134,13 +133,7 @@ async def screen_body(host: PluginHost, request: RequestView, body: bytes, admit
     originals = [one for one in found if one.text not in seen]
     endings = [newest if one.role == USER and one.text.endswith(newest) else "" for one in originals]  # recalled text precedes it
     texts = [PromptText(one.text.removesuffix(ending), one.role) for one, ending in zip(originals, endings, strict=True)]
-    holder = object()
-    if not host.body_memory.hold(holder, sum(getsizeof(one.text) for one in found)):
-        return Refusal("no room for another prompt that a plugin reads", 503)
-    try:
-        refusal = await screen(host, request, texts)
-    finally:
-        host.body_memory.release(holder)
+    refusal = await screen(host, request, texts)
     if refusal is not None:
         return refusal
     changes: dict[tuple[str, str], str] = {}

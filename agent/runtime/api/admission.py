@@ -14,7 +14,7 @@ RESERVATION_S: Final = 1.0
 KERNEL_UNSENT_BYTES: Final = 256 * 1024
 """The kernel would otherwise buffer megabytes for each slow reader, outside the budget but within the container's limit."""
 STALL_S: Final = 3.0
-"""While other responses wait for room, a client that reads nothing for this long is disconnected."""
+"""While other responses lack room, a client that reads nothing for this long is disconnected."""
 
 
 def busy() -> ApiError:
@@ -117,7 +117,9 @@ class UnreadOutput:
 
     def _check(self, earlier_bytes: int) -> None:
         unread_bytes = self._transport.get_write_buffer_size()
-        if unread_bytes >= earlier_bytes and self._budget.has_waiters(self._claim.use):
+        # A browser's response is refused instead of waiting, so the test is whether another one like this would find room.
+        is_in_the_way = self._claim.use is Use.BROWSER_RESPONSE and not self._budget.has_room(self._claim.use, self._claim.size)
+        if unread_bytes >= earlier_bytes and (is_in_the_way or self._budget.has_waiters(self._claim.use)):
             self._transport.abort()
             return
         self.update()

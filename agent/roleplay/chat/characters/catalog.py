@@ -1,6 +1,7 @@
 """Finds the character behind a model's name: one from the configuration, or else the user's own, or else a shared one."""
 
 import asyncio
+import math
 import time
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -9,6 +10,7 @@ from cachetools import FIFOCache
 from msgspec import MsgspecError, Raw, Struct
 from msgspec.structs import asdict
 
+from agent.core.table_budget import TABLES_BYTES_MAX
 from agent.roleplay.chat.characters.model import PRIVATE, SHARED, StoredCharacter, check_character_name, persona_of, read_character
 from agent.roleplay.chat.completions_config import CompletionsConfig, CompletionsPersona
 from agent.roleplay.chat.personas.context_model import StoredCard
@@ -20,8 +22,6 @@ from pilotfish.cards import Card, read_card
 
 CARD_PROMPT: Final = "You are {{char}}. Stay in character."
 """Precedes a card that has no prompt beside it."""
-REMEMBERED_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of the characters that are kept for a storage outage."""
 ENTRY_BYTES: Final = 500
 LISTED_MAX: Final = 100
 """Of the shared characters, and of a user's own."""
@@ -85,10 +85,20 @@ class Catalog:
         self._config = config
         self._routes = routes
         self._timeout_s = timeout_s * PATIENCE_SHARE
-        self._remembered: FIFOCache[tuple[str, str], Character] = FIFOCache(REMEMBERED_BYTES_MAX, lambda character: character.size)
-        """By persona and user."""
+        self._remembered: FIFOCache[tuple[str, str], Character] = FIFOCache(math.inf, lambda character: character.size)
+        """By persona and user, for a storage outage."""
+        self._bytes_max = TABLES_BYTES_MAX
         self._shared_names: list[str] = []
         self._shared_names_until = 0.0
+
+    @property
+    def used_bytes(self) -> int:
+        return int(self._remembered.currsize)
+
+    def resize(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        while self._remembered.currsize > bytes_max:
+            self._remembered.popitem()
 
     async def find(self, persona: str, user: str) -> Character | None:
         """While storage fails, a character that this user has used lately is served from memory. Raises ApiError for any other."""
@@ -126,8 +136,9 @@ class Catalog:
 
     def _remember(self, persona: str, user: str, character: Character | None) -> None:
         self._remembered.pop((persona, user), None)
-        if character is not None and character.size <= REMEMBERED_BYTES_MAX:
+        if character is not None and character.size <= self._bytes_max:
             self._remembered[persona, user] = character
+            self.resize(self._bytes_max)
 
     async def names(self, user: str, granted: list[str]) -> list[str]:
         """The configured characters, the user's own, those of `granted` that exist, and the first shared ones.

@@ -27,6 +27,32 @@ def test_warns_once_until_usage_recovers(tmp_path):
     assert (log.warning.call_count, log.info.call_count) == (1, 1)
 
 
+class FakeTable:
+    def __init__(self, wanted_bytes):
+        self.used_bytes = self.wanted_bytes = wanted_bytes
+
+    def resize(self, bytes_max):
+        self.used_bytes = min(self.wanted_bytes, bytes_max)
+
+
+def test_tables_share_an_eighth_of_the_limit_and_give_way_under_pressure(tmp_path):
+    statm, page = tmp_path / "statm", os.sysconf("SC_PAGE_SIZE")
+    pressure = MemoryPressure(Mock(), statm)
+    pressure.limit_bytes = 800 * page
+    tables = [FakeTable(pages * page) for pages in (4, 500, 60)]
+    pressure.tables = {"one kind": tables[:1], "another": tables[1:]}
+
+    def pages_at(used_pages):
+        statm.write_text(f"999 {used_pages} 0 0 0 0 0\n")
+        for _ in range(3):
+            pressure.check()
+        return [table.used_bytes / page for table in tables]
+
+    assert pages_at(100) == [4, 48, 48]
+    assert pages_at(700) == [4, 10.5, 10.5]
+    assert pages_at(100) == [4, 48, 48]
+
+
 @pytest.mark.slow
 def test_doctor_names_the_keys_and_idle_rooms_unload(tmp_path):
     async def use(agent):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.app.memory_defaults import MIB, container_limit, plugin_cache_bytes, process_limit
+from agent.app.memory_defaults import MIB, container_limit, process_limit
 from agent.app.settings import ConfigError, compare, load, parse
 
 
@@ -46,12 +46,8 @@ def test_insights_are_reserved_for(limited):
     assert limited("insights: {}", "188MiB").cache.size == 32 * MIB
 
 
-def test_the_caches_of_plugins_are_bounded_and_reserved_for(limited):
-    assert [plugin_cache_bytes(mib * MIB) // MIB for mib in (0, 128, 256, 4096)] == [16, 8, 16, 16]
-    rules = "plugins: [{name: header_rules}]"
-    auth = "plugins: [{name: auth, config: {jwt: {algorithms: [HS256], secret_file: secret}}}]"
-    assert limited(rules, "256MiB").cache.size == limited("{}", "240MiB").cache.size < 64 * MIB
-    assert limited(auth, "256MiB").cache.size == limited("{}", "224MiB").cache.size
+def test_tables_are_reserved_for_beyond_a_plain_proxy(limited):
+    assert limited("plugins: [{name: header_rules}]", "256MiB").cache.size == limited("{}", "224MiB").cache.size < 64 * MIB
 
 
 def test_quotas_still_fit(limited):

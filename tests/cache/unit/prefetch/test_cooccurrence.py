@@ -26,7 +26,7 @@ def test_custom_subject_pattern() -> None:
 
 
 def test_probability_ignores_intervening_reads() -> None:
-    company = Cooccurrence(100)
+    company = Cooccurrence()
     for number in range(40):
         company.learn((), b"profile")
         company.learn((b"profile",), b"prefs")
@@ -37,12 +37,11 @@ def test_probability_ignores_intervening_reads() -> None:
     assert found[b"cart"] == pytest.approx(0.5, abs=0.05)
 
 
-def test_tables_are_bounded() -> None:
-    company = Cooccurrence(10)
+def test_followers_are_bounded() -> None:
+    company = Cooccurrence()
     for number in range(1_000):
         company.learn((b"first",), b"%d" % number)
         company.learn((), b"first")
-    assert len(company) <= 10
     assert len(company.guess((b"first",), 100)) <= FOLLOWERS
 
 

@@ -1,5 +1,6 @@
 """The prefetch planner's decisions and feedback."""
 
+import tracemalloc
 from random import Random
 
 import pytest
@@ -152,3 +153,23 @@ def test_simulated_site_has_fewer_misses_and_consistent_counters() -> None:
     assert found.waited_ms < 0.9 * without.waited_ms
     assert stats.used > 0.3 * stats.fetched
     assert stats.used + stats.late + stats.wasted <= stats.fetched + 64
+
+
+@pytest.mark.parametrize("key_bytes", [30, 2000])
+def test_the_tables_stay_within_their_memory_and_keep_what_is_in_use(key_bytes: int) -> None:
+    rig, bytes_max = PlannerRig(), 1_000_000
+    rig.planner.resize(bytes_max)
+    tracemalloc.start()
+    try:
+        for number in range(1500):
+            rig.visit(b"crawler %d" % (number // 4), *((b"%d/%d" % (number, page)).ljust(key_bytes) for page in range(2)))
+            if number % 10 == 0:
+                rig.visit(b"reader %d" % number, b"index", b"first")
+            rig.held.clear()
+        traced_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert bytes_max / 4 < traced_bytes < 1.1 * bytes_max
+    assert rig.planner.chain.guess((b"index",))[0].key == b"first"
+    rig.planner.resize(bytes_max // 4)
+    assert 0 < rig.planner.used_bytes <= bytes_max // 4

@@ -10,8 +10,8 @@ from agent.cache.prefetch.markov import HALVE_AT, ORDERS, SEEN_MIN, SUCCESSORS, 
 A, B, C, D, X = b"a", b"b", b"c", b"d", b"x"
 
 
-def taught(*rows: tuple[tuple[bytes, ...], bytes, int], contexts_max: int = 100) -> Markov:
-    chain = Markov(contexts_max)
+def taught(*rows: tuple[tuple[bytes, ...], bytes, int]) -> Markov:
+    chain = Markov()
     for trail, key, times in rows:
         for _ in range(times):
             chain.learn(trail, key)
@@ -36,11 +36,10 @@ def test_rare_context_predicts_nothing() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 4), st.integers(0, 12)), max_size=400))
-def test_probabilities_sum_to_at_most_one_and_tables_are_bounded(steps: list[tuple[int, int, int]]) -> None:
-    chain = Markov(20)
+def test_probabilities_sum_to_at_most_one(steps: list[tuple[int, int, int]]) -> None:
+    chain = Markov()
     for first, second, key in steps:
         chain.learn((b"%d" % first, b"%d" % second), b"%d" % key)
-    assert len(chain) <= 20
     for first in range(5):
         for second in range(5):
             guesses = chain.guess((b"%d" % first, b"%d" % second), 100)
@@ -56,18 +55,19 @@ def test_old_observations_decay() -> None:
 
 
 def test_unused_contexts_are_evicted_first() -> None:
-    chain = Markov(2)
+    chain = Markov()
     for _ in range(5):
         chain.learn((A,), B)
         chain.learn((B,), C)
         chain.learn((A,), B)
     chain.learn((C,), D)
+    chain.evict()
     assert chain.guess((A,))
     assert not chain.guess((B,))
 
 
 def test_trails_are_per_visitor_and_reset_after_a_gap() -> None:
-    trails = VisitorHistories(2, gap_s=10.0)
+    trails = VisitorHistories(gap_s=10.0)
     assert trails.step(b"eve", A, 0.0) == ()
     assert trails.step(b"bob", X, 0.0) == ()
     assert trails.step(b"eve", B, 1.0) == (A,)
@@ -76,7 +76,8 @@ def test_trails_are_per_visitor_and_reset_after_a_gap() -> None:
     assert len(trails.step(b"eve", D, 4.0) or ()) <= ORDERS + 1
     assert trails.step(b"eve", A, 15.0) == ()
     trails.step(b"new", A, 15.0)
-    assert len(trails) == 2
+    trails.evict()
+    assert (len(trails), trails.name_bytes) == (2, len(b"evenew"))
     assert trails.step(b"bob", B, 15.0) == ()
 
 

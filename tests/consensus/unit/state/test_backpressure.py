@@ -1,5 +1,6 @@
 """Large requests, responses and events wait for room in the byte budget, and small ones never do."""
 
+import socket
 from contextlib import ExitStack
 
 import pytest
@@ -94,3 +95,17 @@ def test_every_watcher_of_a_large_value_gets_it_once_there_is_room(rig, budget):
             while b"the end" not in received:
                 received += watcher.sock.recv(MIB)
             assert received.count(VALUE[:100_000]) == 1
+
+
+def test_a_browser_that_stops_reading_gives_its_room_to_others(rig, budget, monkeypatch):
+    monkeypatch.setattr(admission, "STALL_S", 0.05)
+    rig.ask("PUT", "/v1/kv/large", VALUE)
+    rig.server.conceal = lambda error: error  # as on the browser listener
+    with ExitStack() as stack:
+        for _ in range(2):
+            stuck = stack.enter_context(rig.client())
+            stuck.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            stuck.send(request("GET", "/v1/kv/large"))
+            assert stuck.sock.recv(12) == b"HTTP/1.1 200"
+            wait_until(lambda: budget.has_room(Use.BROWSER_RESPONSE, len(VALUE) + 1000), "room for another response")
+        assert rig.ask("GET", "/v1/kv/large").body == VALUE

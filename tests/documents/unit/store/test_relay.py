@@ -1,6 +1,9 @@
 """A waiting caller keeps sending to its owner, so that the kernel's retransmissions reveal a broken link."""
 
 import asyncio
+import gc
+import weakref
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -51,6 +54,35 @@ def test_a_waiting_subscriber_pings_its_owner_without_disturbing_the_call(monkey
         assert served == ["follow"]
 
     asyncio.run(asyncio.wait_for(scenario(), BOUND_S))
+
+
+def test_a_call_to_a_lost_peer_keeps_nothing_of_its_caller_alive():
+    class Response:
+        pass
+
+    async def scenario():
+        link = Link("eu/client", "eu/owner")
+        link.other = SimpleNamespace(on_forwarded=lambda peer, payload: None)
+        rpc = Rpc(link, None, None)
+
+        async def caller():
+            response = Response()
+            with suppress(PeerLostError):
+                await rpc.call("eu/owner", "read", b"")
+            return weakref.ref(response)
+
+        call = asyncio.create_task(caller())
+        await link.sent.get()
+        rpc.abandon("eu/owner")
+        response = await call
+        await asyncio.sleep(0)
+        assert response() is None
+
+    gc.disable()
+    try:
+        asyncio.run(asyncio.wait_for(scenario(), BOUND_S))
+    finally:
+        gc.enable()
 
 
 class Mesh:

@@ -217,3 +217,12 @@ def test_invalid_file_is_reported(text: str) -> None:
     assert done.returncode == 2
     assert done.stderr.startswith("-: ")
     assert "Traceback" not in done.stderr
+
+
+def test_reviews_that_would_fill_the_memory_are_refused_and_large_pods_are_not(tmp_path: Path) -> None:
+    with InjectorProcess(tmp_path) as injector:
+        for value, status in ((b"[" + b"[]," * 2_000_000 + b"[]]", 413), (b"[" * 500 + b"]" * 500, 400)):
+            assert injector.ask("/inject", b'{"request": {"object": %s}}' % value)[0] == status
+        pod = json.loads(json.dumps(SENT_BY_A_REPLICASET))
+        pod["spec"]["containers"][0]["env"] = [{"name": f"LIST_{number}", "value": "1," * 200} for number in range(3000)]
+        assert len(applied(pod, injector.review(pod))["spec"]["containers"][0]["env"]) >= 3000

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from threading import Event
@@ -237,6 +238,60 @@ def on_end(self, request, outcome): pass
 
         before = collected_after(50)
         assert collected_after(1000) - before < 1000
+
+
+def test_a_failed_call_leaves_no_reference_cycle(tmp_path):
+    body = """
+async def on_request(self, request):
+    import asyncio, gc, weakref
+    class Held: pass
+    async def check():
+        held = Held()
+        try: await self.context.call("web", "POST", "/check", body=await request.body(10), bytes_max=1)
+        except OSError: return weakref.ref(held)
+    gc.disable()
+    held = await check()
+    await asyncio.sleep(0)
+    return RequestChanges(body=b"freed" if held() is None else b"kept")
+"""
+    with running(lambda request: response(request.body), plugin(tmp_path, body)) as (_, client, _):
+        assert post(client, b"too long").body == b"freed"
+
+
+@pytest.mark.parametrize("is_chunked", [False, True])
+def test_bodies_beyond_the_budget_wait_and_small_ones_pass_them(tmp_path, is_chunked):
+    body = """
+held = most = 0
+async def on_request(self, request):
+    body = await request.body(1 << 24)
+    if request.path == "/release":
+        self.released.set()
+        return RequestChanges(body=b"%d" % self.most)
+    if len(body) > 1000:
+        self.held += 1
+        self.most = max(self.most, self.held)
+        self.context.log("held", count=self.held)
+        await self.released.wait()
+        self.held -= 1
+    return RequestChanges(body=body[:10])
+def start(self, context):
+    import asyncio
+    self.context, self.released = context, asyncio.Event()
+"""
+    config = {"plugins": [plugin(tmp_path, body, timeout="60s")]}
+    with (
+        Upstream(lambda request: response(request.body)) as upstream,
+        AgentProcess({"services": {"web": web(upstream)}, **config}, environ={"PILOTFISH_MEMORY_LIMIT": "256MiB"}) as agent,
+        httpx.Client(base_url=agent.url, headers={"Host": "test"}, timeout=60) as client,
+        ThreadPoolExecutor(10) as pool,
+    ):
+        large = [pool.submit(client.post, "/", content=b"x" * 1_000_000) for _ in range(10)]
+        wait_until(lambda: (agent.event("held") or {}).get("count") == 4, "the budget to fill")
+        assert client.post("/", content=iter([b"sm", b"all"]) if is_chunked else b"small").text == "small"
+        assert client.post("/release").text == "4"
+        assert [one.result().text for one in large] == ["x" * 10] * 10
+        alone = b"y" * 10_000_000
+        assert client.post("/", content=iter([alone]) if is_chunked else alone).text == "y" * 10
 
 
 def test_reloads_keep_metrics_and_report_edited_code(tmp_path):

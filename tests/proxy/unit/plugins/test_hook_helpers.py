@@ -11,7 +11,6 @@ from agent.hooks.events import ServerSentEvents
 from agent.hooks.metrics import METRICS_MAX, SERIES_MAX, Counter, Gauge, Histogram, MetricRegistry
 from agent.hooks.reply_text import ReplyTextFilter
 from agent.hooks.testing import BodyTooLarge, Recorder, configured, filtered_events, request, service_response
-from agent.proxy.plugins.body_memory import HELD_BYTES_MAX, BodyMemory
 from tests.proxy.integration.plugins.test_docs import RECIPES
 
 
@@ -47,13 +46,6 @@ def test_no_metric_can_break_a_scrape():
         registry.define("a", Gauge(f"g{number}", ""))
     with pytest.raises(ValueError, match="may define"):
         registry.define("a", Gauge("more", ""))
-
-
-def test_held_bodies_share_one_limit():
-    memory = BodyMemory()
-    assert memory.hold("a", 1) and memory.hold("a", HELD_BYTES_MAX) and not memory.hold("b", 1)
-    memory.release("a")
-    assert memory.hold("b", 1) and memory.total == 1
 
 
 def started(recipe):

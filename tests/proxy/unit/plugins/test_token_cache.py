@@ -12,8 +12,8 @@ SECRET = "s" * 32
 
 def verifications(users, cache_bytes):
     auth = Auth(AuthConfig(jwt=Jwt(secret=SECRET, algorithms=("HS256",))))
-    auth.limit_token_cache(cache_bytes)
     checker = auth.checker
+    checker.resize(cache_bytes)
     signed = [jwt.encode({"sub": f"user-{number}", "exp": 2**33}, jwt.Key.load(SECRET, "HS256")) for number in range(users)]
     with patch.object(jwt, "decode", wraps=jwt.decode) as decode:
         assert [checker.claims(token)["sub"] for token in signed * 2] == [f"user-{number}" for number in range(users)] * 2
