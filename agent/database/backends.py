@@ -142,7 +142,7 @@ class Backends:
         table = self.table
         if document is None or (shard_map := decode_map(document)).version <= table.map.version:
             return
-        if not shard_map.schema.is_current:
+        if not shard_map.schema.can_be_served:
             raise OutdatedShards
         self.plans.use(shard_map)
         self.update_addresses()

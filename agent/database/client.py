@@ -317,11 +317,20 @@ class ClientConnection(Receiver):
         return data
 
     async def read_message(self, bytes_max: int = MESSAGE_BYTES_MAX) -> tuple[bytes, bytes]:
+        kind, size = await self.read_header(bytes_max)
+        return kind, await self.read(size)
+
+    async def read_header(self, bytes_max: int) -> tuple[bytes, int]:
+        """The next message's type, and the size of its body."""
         header = await self.read(5)
         size = wire.read_int32(header, 1)
         if not 4 <= size <= bytes_max:
             raise wire.malformed(f"found a length of {size} bytes, expected 4 to {bytes_max}")
-        return header[:1], await self.read(size - 4)
+        return header[:1], size - 4
+
+    async def discard(self, size: int) -> None:
+        while size > 0:
+            size -= len(await self.read(min(size, _BUFFER_BYTES)))
 
     def take_copy_data(self) -> bytes:
         """Consume the complete CopyData messages that are next in the buffer."""

@@ -30,6 +30,7 @@ from agent.database.requests import Request
 from agent.database.snapshot import take_agreeing
 from agent.database.sql.errors import SqlError
 from agent.database.sql.gather import Gather, Source, for_shard, inner_sql, plan_gather, writes_span_shards
+from agent.database.sql.long_lists import rewritten
 from agent.database.sql.plan import MANY_SHARDS, QUERY, Arguments, StatementPlan
 from agent.database.sql.type_oids import FIRST_USER_OID
 from agent.database.sql.write_barrier import OWN_ROWS, shared_rows
@@ -318,7 +319,7 @@ class CrossShard:
         """Also returns the parameters' types. If a pushed-down query returns a type that cannot travel, gather whole tables instead."""
         sql = self._request.sql
         shard_map = self._plans.table.map
-        query = await parsing(sql, lambda: inner_sql(sql))
+        query = await parsing(sql, lambda: rewritten(sql, inner_sql))
         types, description = await requests.describe(self._transaction, gateway, query, self._request.declared_types)
         output_names = [name.decode() for name, _ in wire.read_columns(description or bytes(2))]
         for names in (output_names, []):

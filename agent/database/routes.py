@@ -244,6 +244,7 @@ async def _repeat_setval(transaction: Transaction, server: ServerConnection, oth
         return
     for other in await transaction.join_all(others):
         await other.execute(render(t"SELECT pilotfish.run_all(ARRAY[{calls.decode()}])").encode())
+        other.last_drawer = None  # it may have drawn values
     await server.execute(b"SET LOCAL pilotfish.setval = ''")
 
 

@@ -19,7 +19,7 @@ from agent.database.sql.errors import SqlError
 from agent.database.sql.quoting import joined, render, verbatim
 from agent.database.sql.schema_change import SchemaChange
 from agent.database.sql.shard_map import Schema
-from agent.database.sql.syntax import kind_of, parse
+from agent.database.sql.syntax import deparse, kind_of, parse
 from agent.database.transaction import Transaction
 
 _OPERATOR_WAIT_S: Final = 5.0
@@ -95,6 +95,7 @@ async def _apply(transaction: Transaction, sql: bytes, tags: list[bytes], on_hom
         error.hint = error.hint or partitioning_hint(error)
         raise
     plans = PlanCache(RoutingTable())
+    plans.resize(transaction.plans.bytes_max)
     plans.use(change.map)
     pending = transaction.pending
     isolated = None
@@ -166,7 +167,7 @@ async def maintain(transaction: Transaction, sql: bytes) -> bytes:
             if alone:
                 messages = await server.exchange(wire.query(sql))
             else:
-                messages = await server.exchange(wire.execute(sql) + wire.FLUSH, 3)
+                messages = await server.exchange(wire.execute(_for_later_shard(sql) if tag else sql) + wire.FLUSH, 3)
         except SqlError as error:
             if not (alone and tag and error.sqlstate in ("42P01", "42704", "3F000")):  # only the home shard has it
                 raise
@@ -175,6 +176,16 @@ async def maintain(transaction: Transaction, sql: bytes) -> bytes:
             client.send(b"".join(wire.message(kind, body) for kind, body in messages if kind == b"N"))
         tag = tag or dict(messages)[b"C"][:-1]
     return tag
+
+
+def _for_later_shard(sql: bytes) -> bytes:
+    """A bare ANALYZE also locks the catalogs that a server's databases share. A second shard there would wait for the first forever."""
+    tree = parse(sql)
+    statement = tree.stmts[0].stmt
+    if kind_of(statement) != "vacuum_stmt" or statement.vacuum_stmt.rels:
+        return sql
+    statement.vacuum_stmt.options.add().def_elem.defname = "skip_locked"
+    return deparse(tree, verify=False)
 
 
 async def _change_index_concurrently(transaction: Transaction, sql: bytes) -> bytes:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from agent.database import requests, routes
+from agent.database import admission, requests, routes
 from agent.database.backends import Account, Backends
 from agent.database.client import ClientConnection, parse_key
 from agent.database.commit import together
@@ -33,6 +33,8 @@ from agent.database.transaction import Transaction
 
 _NAMES_MAX: Final = 10_000
 _NOTIFICATION_BYTES_MAX: Final = 16 * 1024 * 1024
+_LENGTH_MAX: Final = 1 << 30
+"""Of a message, as in PostgreSQL. One that is too large only for the router fails its statement, and not the connection."""
 _MESSAGES_PER_TURN: Final = 64
 # Replies to messages that the router adds to a request.
 _PREPARE_REPLIES: Final = b"13"
@@ -98,22 +100,34 @@ class Session:
         await self._ready()
         while True:
             for _ in range(_MESSAGES_PER_TURN):
-                kind, body = await client.read_message()
+                kind, size = await client.read_header(_LENGTH_MAX)
+                is_handled = kind in self._handlers and not skipping
+                is_large = size > admission.UNCOUNTED_BYTES_MAX
+                body = b"" if is_large else await client.read(size)
                 self._canceled = False
                 self._in_request = True
                 self.transaction.take_over()
                 if kind == b"X":
                     return
-                if kind in self._handlers:
-                    if skipping:
-                        continue
-                    skipping = not await self._attempt(self._handlers[kind](body))
-                elif kind not in b"SHdcf":
+                if kind not in self._handlers and kind not in b"SHdcf":
                     raise wire.malformed(f"unknown type {kind[0]}")
+                if is_handled:
+                    skipping = not await self._attempt(self._handle_large(kind, size) if is_large else self._handlers[kind](body))
+                elif is_large:
+                    await client.discard(size)
+                if kind in self._handlers and not is_handled:
+                    continue
                 if kind in b"SQF":
                     skipping = False
                     await self._ready()
             await asyncio.sleep(0)
+
+    async def _handle_large(self, kind: bytes, size: int) -> None:
+        body, claim = await admission.read_large(self.client, kind, size, self._backends.config.queue_timeout)
+        try:
+            await self._handlers[kind](body)
+        finally:
+            claim.release()
 
     def is_idle(self) -> bool:
         return not self._in_request and self.client.active is None and self.client.status == wire.IDLE

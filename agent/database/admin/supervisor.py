@@ -70,7 +70,7 @@ class Supervisor:
         with Cluster(self.config, exclusive=False) as cluster:
             status = read_status(cluster)
             outdated = not cluster.map.schema.is_current
-            if not outdated:
+            if cluster.map.schema.can_be_served:
                 prepared.finish_all(cluster, _IN_DOUBT_S)
                 prepared.forget_finished(cluster)
             has_work = outdated or status.unfinished or self._may_rebalance(cluster, status)

@@ -215,7 +215,7 @@ class Analysis:
 
     def key_value(self, node: pg.Node, family: str) -> KeySource | None:
         """Like `literal`, but also behind casts that cannot change a key."""
-        return self.literal(_without_casts(node, family), family)
+        return self.literal(without_key_casts(node, family), family)
 
     def is_key_column(self, argument: pg.Node, call: pg.FuncCall, family: str) -> bool:
         """Whether a call's argument is the shard key of a table's row."""
@@ -440,7 +440,7 @@ class Analysis:
             if len(source.from_clause) == 1:
                 # ORMs batch inserts as SELECT p0::bigint FROM (VALUES ...) AS batch (p0).
                 batch = source.from_clause[0].range_subselect
-                column = names(_without_casts(values[0], use.table.family).column_ref.fields)
+                column = names(without_key_casts(values[0], use.table.family).column_ref.fields)
                 if len(column) == 1 and column[0] in (batch_columns := names(batch.alias.colnames)):
                     values = output_column(batch.subquery.select_stmt, batch_columns.index(column[0]))
         use.keys = _union(self._value(value, use.table.family, Scope()) for value in values)
@@ -485,7 +485,7 @@ class Analysis:
             elif test.kind == pg.AEXPR_IN:
                 values = test.rexpr.list.items
             elif test.kind == pg.AEXPR_OP_ANY:
-                array = _without_casts(test.rexpr, family, is_array=True)
+                array = without_key_casts(test.rexpr, family, is_array=True)
                 values = array.a_array_expr.elements
                 if self._uses_constants and (source := self.literal(array, family, is_array=True)) is not None:
                     return [source]
@@ -554,7 +554,7 @@ def _union(alternatives: Iterable[list[KeySource] | None]) -> list[KeySource] | 
     return list(keys) or None
 
 
-def _without_casts(node: pg.Node, family: str, is_array: bool = False) -> pg.Node:
+def without_key_casts(node: pg.Node, family: str, is_array: bool = False) -> pg.Node:
     """Strip the casts that cannot change a key's value."""
     while kind_of(node) == "type_cast":
         target = node.type_cast.type_name

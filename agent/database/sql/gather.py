@@ -19,7 +19,9 @@ from agent.database.sql.effects import calls_need_home, refuse_keyed_calls
 from agent.database.sql.errors import ONE_KEY, SqlError, unsupported
 from agent.database.sql.hashing import INTEGER, bucket_sql
 from agent.database.sql.introspection import substitute
+from agent.database.sql.long_lists import abridge
 from agent.database.sql.packing import packed, unpacked
+from agent.database.sql.plan import PARAMETERS_MAX
 from agent.database.sql.quoting import identifier
 from agent.database.sql.rewrite import column_of
 from agent.database.sql.scatter import ROWS, TYPE, anchor_of, concatenates, has_unrepeatable_part, split
@@ -252,6 +254,17 @@ def plan_gather(sql: bytes, shard_map: ShardMap, output_names: Sequence[str], ma
     """
     if _PLACEHOLDERS.search(sql):
         raise unsupported("a statement that uses several shards cannot contain the router's placeholders", "Pass the text as a parameter.")
+    if (abridged := abridge(sql)) is not None:
+        gather = _plan_gather(abridged.sql, shard_map, output_names, may_concatenate, gathers_all)
+        parts: list[Gather | Source] = [gather, *gather.sources]
+        for part in parts:
+            part.sql = abridged.restore(part.sql) or b""
+        if all(part.sql for part in parts):
+            return gather
+    return _plan_gather(sql, shard_map, output_names, may_concatenate, gathers_all)
+
+
+def _plan_gather(sql: bytes, shard_map: ShardMap, output_names: Sequence[str], may_concatenate: bool, gathers_all: bool) -> Gather:
     tree = parse(sql)
     outer = tree.stmts[0].stmt
     node = inner_statement(outer)
@@ -450,7 +463,7 @@ def _key_filter(use: TableUse) -> list[str]:
     tests = []
     for key in keys:
         constant = (key.constant or b"").decode()
-        if key.is_array or (key.index < 0 and not re.fullmatch(r"-?[0-9]{1,18}", constant)):
+        if key.is_array or key.index >= PARAMETERS_MAX or (key.index < 0 and not re.fullmatch(r"-?[0-9]{1,18}", constant)):
             return []
         value = constant if key.index < 0 else f"${key.index + 1}::pg_catalog.numeric::pg_catalog.int8"
         tests.append(f"{identifier(use.table.key)} = {value}")

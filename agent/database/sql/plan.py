@@ -36,6 +36,9 @@ PINNED_WHILE_HELD: Final = 1
 """Until its session locks and cursors are gone."""
 PINNED: Final = 2
 
+PARAMETERS_MAX: Final = 65_535
+"""What a client can bind. A higher number is a marker of `long_lists`."""
+
 ANY_SHARD: Final = ""
 MANY_SHARDS: Final = "*"
 

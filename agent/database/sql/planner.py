@@ -1,5 +1,6 @@
 """Classifies a statement and builds its plan."""
 
+from collections import Counter
 from typing import Final
 
 from postgast import pg_query_pb2 as pg
@@ -22,6 +23,7 @@ from agent.database.sql.hashing import INTEGER, TEXT
 from agent.database.sql.id_columns import supplies_id
 from agent.database.sql.introspection import hide_internals
 from agent.database.sql.job_queue import claiming_query
+from agent.database.sql.long_lists import Abridged, abridge, repeated_parameters
 from agent.database.sql.parameters import replaceable_literals
 from agent.database.sql.plan import StatementPlan
 from agent.database.sql.reference_locks import reference_locks
@@ -47,6 +49,26 @@ _WITH_HOLD: Final = 0x20
 
 
 def plan_statement(sql: bytes, shard_map: ShardMap, literals: Literals | None = None) -> StatementPlan:
+    # With literals, the statement is short, and other kinds gain more from `replaceable_literals`.
+    may_abridge = literals is None or sql.lstrip()[:6].lower() == b"insert"
+    abridged = abridge(sql, literals) if may_abridge else None
+    return (abridged and _plan_abridged(sql, abridged, shard_map)) or _plan_whole(sql, shard_map, literals)
+
+
+def _plan_abridged(sql: bytes, abridged: Abridged, shard_map: ShardMap) -> StatementPlan | None:
+    """Plan the sample of a statement with long lists. None if that is not enough."""
+    plan = _plan_whole(abridged.sql, shard_map, None)
+    replacement = abridged.restore(plan.replacement) if plan.kind <= kinds.DECLARE else None
+    if replacement is None:
+        return None
+    plan.replacement = replacement
+    plan.keys, plan.written_keys, plan.ctid_keys = map(abridged.keys, (plan.keys, plan.written_keys, plan.ctid_keys))
+    if text_parameters := {key.index + 1 for key in plan.keys if key.family == TEXT and key.index >= 0}:
+        plan.infers_types = not text_parameters.isdisjoint(repeated_parameters(sql))
+    return plan
+
+
+def _plan_whole(sql: bytes, shard_map: ShardMap, literals: Literals | None) -> StatementPlan:
     tree = parse(sql)
     if not tree.stmts:
         return StatementPlan(kinds.EMPTY)
@@ -105,8 +127,8 @@ def _plan_data(tree: pg.ParseResult, shard_map: ShardMap, literals: Literals | N
     sharded = [use for use in analysis.uses if use.table.key]
     has_keys = bool(sharded or plan.keyed_routine)
     _plan_writes(plan, node, analysis, schema, has_keys)
-    text_parameters = [key.index + 1 for key in plan.keys if key.family == TEXT]
-    plan.infers_types = any(analysis.parameters.count(number) > 1 for number in text_parameters)
+    occurrences = Counter(analysis.parameters)
+    plan.infers_types = any(occurrences[key.index + 1] > 1 for key in plan.keys if key.family == TEXT)
     if sharded and plan.kind == kinds.QUERY and node.copy_stmt.HasField("relation"):
         _plan_copy_out(plan, node.copy_stmt, sharded[0])
         changed = True

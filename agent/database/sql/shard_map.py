@@ -14,8 +14,10 @@ from agent.database.sql.hashing import KEY_TYPES
 DATA_SCHEMA: Final = "pilotfish_data"
 """Holds a shard's own partitions."""
 INTERNAL_SCHEMAS: Final = ("pilotfish", DATA_SCHEMA, "pilotfish_retired")
-REVISION: Final = 4
+REVISION: Final = 5
 """Of the SQL functions that this release installs on the shards."""
+REVISION_MIN: Final = 4
+"""The oldest that routers can serve, so that they may be upgraded before the shards are."""
 
 
 class Table(Struct, frozen=True):
@@ -126,8 +128,12 @@ class Schema(Struct, frozen=True):
 
     @property
     def is_current(self) -> bool:
-        """Whether routers can serve these shards. Otherwise `agent.database.migrations` has work to do."""
+        """Otherwise `agent.database.migrations` has work to do."""
         return self.revision >= REVISION and self.guarded
+
+    @property
+    def can_be_served(self) -> bool:
+        return self.revision >= REVISION_MIN and self.guarded
 
     @property
     def distributed(self) -> list[str]:

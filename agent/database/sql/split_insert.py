@@ -8,6 +8,7 @@ from postgast import pg_query_pb2 as pg
 from agent.database.sql.analysis import Analysis
 from agent.database.sql.errors import ONE_KEY, unsupported
 from agent.database.sql.hashing import bucket_sql
+from agent.database.sql.long_lists import abridge, rewritten
 from agent.database.sql.packing import packed, unpacked
 from agent.database.sql.shard_map import Schema, ShardMap, Table
 from agent.database.sql.syntax import deparse, expression, find, kind_of, parse, select, without_cast
@@ -30,6 +31,16 @@ class SplitInsert:
 
 def split_insert(sql: bytes, shard_map: ShardMap, parameters: int, source_width: int) -> SplitInsert:
     """`source_width` is the number of columns that the statement's SELECT returns, if it lists none itself."""
+    if (abridged := abridge(sql)) is not None:
+        split = _split(abridged.sql, shard_map, parameters, source_width)
+        split.rows_sql = abridged.restore(split.rows_sql) or b""
+        split.insert_sql = abridged.restore(split.insert_sql) or b""
+        if split.rows_sql and split.insert_sql:
+            return split
+    return _split(sql, shard_map, parameters, source_width)
+
+
+def _split(sql: bytes, shard_map: ShardMap, parameters: int, source_width: int) -> SplitInsert:
     tree = parse(sql)
     insert = tree.stmts[0].stmt.insert_stmt
     table = shard_map.schema.tables[insert.relation.relname]
@@ -92,6 +103,10 @@ def _rows_sql(query: str, given: list[str], columns: list[str], table: Table, bu
 
 def source_query(sql: bytes) -> bytes:
     """The SELECT of an INSERT without a column list, whose width decides the columns. Empty for other statements."""
+    return rewritten(sql, _source_query)
+
+
+def _source_query(sql: bytes) -> bytes:
     tree = parse(sql)
     insert = tree.stmts[0].stmt.insert_stmt
     if insert.cols or insert.select_stmt.select_stmt.values_lists or not insert.HasField("select_stmt"):

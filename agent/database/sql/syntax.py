@@ -10,7 +10,9 @@ from postgast import pg_query_pb2 as pg
 
 from agent.database.sql.errors import LIMIT_EXCEEDED, SqlError, unsupported
 
-STATEMENT_BYTES_MAX: Final = 1024 * 1024
+PARSED_BYTES_MAX: Final = 1024 * 1024
+TOKENS_MAX: Final = 150_000
+"""Planning takes about a kilobyte for each. Neither limit counts what `long_lists` takes out."""
 _CHAIN_MAX: Final = 1000
 _POSITIONS: Final = ("location", "stmt_len", "list_start", "list_end")
 _PARENTHESES: Final = "pilotfish_parentheses"
@@ -31,6 +33,11 @@ def _too_complex() -> SqlError:
     return SqlError("54001", "the statement is nested too deeply", "Keep expressions and joins within 40 levels.")
 
 
+def _too_large(limit: str) -> SqlError:
+    message = f"apart from lists of plain values, the statement or its rewrite for the shards exceeds {limit}"
+    return SqlError(LIMIT_EXCEEDED, message, "Send fewer rows at a time, or send large values as parameters or with COPY.")
+
+
 @dataclass(slots=True)
 class _Bracket:
     """An upper bound on the tree depth inside one pair of brackets."""
@@ -47,12 +54,15 @@ class _Bracket:
         return self.joins + self.longest_run + self.deepest_child
 
 
-def _check_depth(sql: bytes) -> None:
+def _check_size_and_depth(sql: bytes) -> None:
     """libpg_query overflows the C stack on long operator chains, so bound the depth from the tokens first."""
     closers = {b"(": b")", b"[": b"]", b"case": b"end"}
     stack = [_Bracket(b"")]
     previous = b""
-    for token in postgast.scan(sql.decode()).tokens:
+    tokens = postgast.scan(sql.decode()).tokens
+    if len(tokens) > TOKENS_MAX:
+        raise _too_large(f"{TOKENS_MAX:,} tokens")
+    for token in tokens:
         if token.token in (pg.SQL_COMMENT, pg.C_COMMENT):
             continue
         is_label = token.keyword_kind and previous in (b".", b"as")
@@ -76,13 +86,13 @@ def _check_depth(sql: bytes) -> None:
 
 
 def parse(sql: bytes) -> pg.ParseResult:
-    if len(sql) > STATEMENT_BYTES_MAX:
-        raise SqlError(LIMIT_EXCEEDED, "the SQL text exceeds 1 MiB", "Send large values as parameters or with COPY.")
+    if len(sql) > PARSED_BYTES_MAX:
+        raise _too_large("1 MiB")
     if b"\0" in sql:
         raise SqlError("22021", "the SQL text contains a NUL byte")
     try:
         if len(sql) > _CHAIN_MAX:
-            _check_depth(sql)
+            _check_size_and_depth(sql)
         return postgast.parse(sql.decode())
     except UnicodeDecodeError:
         raise SqlError("22021", 'invalid byte sequence for encoding "UTF8"') from None

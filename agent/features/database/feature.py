@@ -26,6 +26,7 @@ class DatabaseFeature(Feature):
     def setup(self, settings: Settings) -> None:
         assert settings.database is not None
         self._backends = Backends(settings.database, settings.agent.region, settings.agent.zone)
+        self.agent.memory.tables["plans"] = [self._backends.plans]
         self._listener = Listener(self._backends, self.agent.log)
         if settings.coordinator is not None or settings.control is None:
             from agent.database.admin.supervisor import Supervisor  # only this needs psycopg

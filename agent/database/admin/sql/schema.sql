@@ -260,7 +260,7 @@ STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
     stored AS (SELECT document::json -> 'schema' AS schema FROM pilotfish.map)
     SELECT json_strip_nulls(json_build_object(
         'version', version,
-        'revision', 4,
+        'revision', 5,
         'last_drop', (SELECT CASE WHEN EXISTS (SELECT FROM json_each(schema -> 'tables') old
             WHERE (value ->> 'key' <> '' OR value ->> 'reference' = 'true') AND old.key NOT IN (SELECT name FROM distributed))
             THEN version ELSE (schema ->> 'last_drop')::int END FROM stored),

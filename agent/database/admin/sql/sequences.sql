@@ -105,14 +105,26 @@ BEGIN
     RETURN pilotfish.floors(table_name);
 END $$;
 
+-- Whether a sequence generates the id of a widened primary key, which no index keeps unique across shard keys.
+CREATE OR REPLACE FUNCTION pilotfish.generates_widened_ids(sequence regclass) RETURNS boolean
+STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT EXISTS (SELECT FROM pilotfish.widened_keys() w JOIN pg_attribute ON (attrelid, attname) = (w.relid, w.id::name)
+        WHERE strpos(pilotfish.default_of(w.relid, attnum), format('nextval(%L', sequence)) > 0)
+$$;
+
 -- Replaces setval in routed statements. The router repeats it on the other shards.
+-- A sequence of widened ids never goes back: no shard can tell which of them the others, or open transactions, still have.
 CREATE OR REPLACE FUNCTION pilotfish.setval(sequence regclass, value bigint, used boolean DEFAULT true) RETURNS bigint
 STRICT LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF sequence NOT IN (SELECT pilotfish.interleaved()) THEN
         RETURN setval(sequence, value, used);
     END IF;
-    PERFORM setval(sequence, pilotfish.own_value(value + used::int), false);
+    IF pilotfish.generates_widened_ids(sequence) AND has_sequence_privilege(sequence, 'UPDATE') THEN
+        PERFORM pilotfish.advance(sequence, value - (NOT used)::int);
+    ELSE
+        PERFORM setval(sequence, pilotfish.own_value(value + used::int), false);
+    END IF;
     PERFORM set_config('pilotfish.setval', concat(current_setting('pilotfish.setval', true),
         format('SELECT pilotfish.setval(%L, %s, %L);', sequence, value, used)), true);
     RETURN value;

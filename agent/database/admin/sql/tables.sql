@@ -30,17 +30,18 @@ BEGIN
         AND pilotfish.default_of(relation, attnum) ~ '^\(?(\w+\.)?(nextval|gen_random_uuid|uuidv[47]|uuid_generate_v[14]\w*)\(');
 END $$;
 
--- Each shard can enforce only constraints that include the shard key. A generated id is unique without that, so it may be widened.
+-- Each shard can enforce only constraints that include the shard key. A generated id is unique without that, so it may be widened, and so may any UUID.
 -- ids.sql checks the values that applications supply for it.
 CREATE OR REPLACE FUNCTION pilotfish.add_primary_key(relation regclass, name text, columns text[], options text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     key text := (SELECT key FROM pilotfish.distributed() WHERE relid = relation);
     widens boolean := key <> ALL (columns);
+    is_uuid boolean := EXISTS (SELECT FROM pg_attribute WHERE (attrelid, attname, atttypid) = (relation, columns[1]::name, 'uuid'::regtype));
 BEGIN
-    IF widens AND NOT (cardinality(columns) = 1 AND pilotfish.has_generating_default(relation, columns[1])) THEN
-        RAISE 'the primary key of % must include the shard key "%", or be one generated column', relation, key USING ERRCODE = '0A000',
-            HINT = 'Add the shard key to it, or make it a serial, an identity or a UUID with the default gen_random_uuid().';
+    IF widens AND NOT (cardinality(columns) = 1 AND (is_uuid OR pilotfish.has_generating_default(relation, columns[1]))) THEN
+        RAISE 'the primary key of % must include the shard key "%", or be one UUID or generated column', relation, key USING ERRCODE = '0A000',
+            HINT = 'Add the shard key to it, or make it a serial, an identity or a UUID.';
     END IF;
     EXECUTE format('ALTER TABLE %s ADD %s PRIMARY KEY (%s) %s', relation, 'CONSTRAINT ' || quote_ident(nullif(name, '')),
         pilotfish.quoted(CASE WHEN widens THEN columns || key ELSE columns END), options);
