@@ -1,5 +1,6 @@
 // Summary tiles.
 
+import { dependencies } from "./dependencies.js";
 import { h, sparkline } from "./dom.js";
 import { count, median, ms, percent, plural } from "./format.js";
 
@@ -54,6 +55,11 @@ export class Summary {
     found.push(tile("egress requests/s", this.rates.length ? count(this.rates.at(-1)) : "–", `ingress: ${count(this.ingress)}/s, ${count(status.in_flight)} in flight`, "plain", this.rates));
     found.push(tile("hit ratio", percent(asked ? hits / asked : null), view.clustered ? "of all members' caches" : "of this agent's cache", "plain"));
     found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, faults.join(", ") || (usable ? "all available" : "none configured"), endpoints.length > usable || breakers ? "bad" : probing ? "warn" : usable && !empty ? "good" : "plain"));
+    const needed = dependencies(status);
+    const down = needed.filter((one) => !one.is_up).map((one) => one.name);
+    if (needed.length) {
+      found.push(tile("dependencies", `${count(needed.length - down.length)} of ${count(needed.length)}`, down.length ? `failing: ${down.join(", ")}` : "all reachable", down.length ? "bad" : "good"));
+    }
     return found;
   }
 }

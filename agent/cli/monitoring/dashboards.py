@@ -97,8 +97,11 @@ def _p99(title: str, metric: str, by: str, labels: str = "") -> Panel:
 
 
 def _while_scraped(expr: str) -> str:
-    """A rate or recorded value outlives the agents that it describes, whereas their own series end with the first failed scrape."""
-    return f"({expr}) and on () count({REQUESTS}_count{{{_SERVICE}}})"
+    """A rate or recorded value outlives the agents that it describes, whereas their own series end with the first failed scrape.
+
+    A coordinator has series too, but only for the service `none`.
+    """
+    return f'({expr}) and on () count({REQUESTS}_count{{{_SERVICE},service!="none"}})'
 
 
 _UP: Final = 'up{job=~".*pilotfish.*"}'
@@ -110,6 +113,12 @@ FLEET: Final = Dashboard(
     {
         "Health": (
             stat("Agents down", f"sum(1 - {_UP})", thresholds=(Threshold(None, PLAIN), Threshold(0, "green"), Threshold(1, "red"))),
+            # Pending alerts count too. Without the rules, or without a target, nothing could fire.
+            stat(
+                "Active alerts",
+                f'count(ALERTS{{alertname=~"Pilotfish.*"}}) or 0 * max(pilotfish:objective) * count({_UP})',
+                thresholds=(Threshold(None, PLAIN), Threshold(0, "green"), Threshold(1, "orange")),
+            ),
             stat(
                 "Coordinator has a leader",
                 "max(pilotfish_coordinator_has_leader)",
@@ -475,7 +484,7 @@ def _variable(label: str, series: str) -> dict[str, Any]:
 
 
 def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dict[str, Any]]:
-    width = WIDTH // len(row)
+    edges = [WIDTH * place // len(row) for place in range(len(row) + 1)]
     return [
         {
             "id": first + place,
@@ -483,7 +492,7 @@ def _panels(row: Sequence[Panel], first: int, top: int, height: int) -> list[dic
             "title": panel.title,
             "description": panel.about,
             "datasource": SOURCE,
-            "gridPos": {"x": place * width, "y": top, "w": width, "h": height},
+            "gridPos": {"x": edges[place], "y": top, "w": edges[place + 1] - edges[place], "h": height},
             **(_tile_display(panel) if panel.kind == "stat" else _graph_display(panel)),
             "targets": [
                 {

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 import aiohttp
 
-from .words import is_statement, topic_of, words_of
+from .words import asks_about_player, is_statement, topic_of, words_of
 
 MODEL_URL: Final = "http://llm.test/v1"
 """The service `llm` in pilotfish.yaml."""
@@ -74,9 +74,10 @@ class ScriptedModel:
         said = last.lower()
         lines = next((lines for topic, lines in SCRIPT.items() if topic in said), SMALL_TALK)
         line = lines[prompt.attempt % len(lines)].format(player=prompt.player)
+        asks_for_memory = "?" in said and ("remember" in said or "my " in said.rpartition(". ")[2])
         if "barrels" in said:
             line = " ".join(f"That is barrel {number}, and the next one is just as full." for number in range(1, BARRELS + 1))
-        elif "?" in said and ("remember" in said or "my " in said.rpartition(". ")[2]):
+        elif asks_for_memory or (lines is SMALL_TALK and asks_about_player(said)):
             line = _recollection(said, earlier, prompt.player)
         for word in line.split(" "):
             await asyncio.sleep(0.02)

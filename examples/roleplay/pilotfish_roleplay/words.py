@@ -11,7 +11,13 @@ _FILLERS: Final = (
 
 
 def words_of(text: str) -> set[str]:
-    return set(re.findall(r"[^\W\d]+", text.casefold()))
+    """Without a final s, so that "dog's", "dogs" and "dog" are one word."""
+    return {word.removesuffix("s") if len(word) > 3 else word for word in re.findall(r"[^\W\d]+", text.casefold())}
+
+
+def asks_about_player(text: str) -> bool:
+    """As in "Where do I live?"."""
+    return not is_statement(text) and "i" in words_of(text)
 
 
 def is_statement(text: str) -> bool:

@@ -120,3 +120,23 @@ def test_the_page_leaves_no_old_words_in_the_prompt(agent, sidecar, model, width
         submit("fact", "I like tea")
         browser.shows("#status", "Check your connection")
         assert browser.evaluate("document.querySelector('#fact').value") == "I like tea" and not browser.problems
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(chromium() is None, reason="Chromium is not installed")
+def test_the_page_forgets_nothing_with_an_expired_key_and_says_so(agent, sidecar):
+    ann = User(agent, sidecar)
+    expired = sidecar.user_token(ann.name, conversations={"mira": "write"}, api_key=True, manage_memory=True, ttl_s=1)
+    wait_until(lambda: request(agent, expired, "overview", None).status_code == 401, "the key to expire", interval_s=0.3)
+    ann.persona.remember("Is tall", user=ann.name)
+    with Browser() as browser:
+        browser.resize(390, 800)
+        browser.open(f"http://{agent.addresses['rooms'][0]}/v1/memory-page")
+        wait_until(lambda: browser.evaluate("document.readyState") == "complete" and browser.text("h1"), "the page to load")
+        browser.evaluate(f"key.value = {managing_key(sidecar, ann)!r}; key.form.requestSubmit()")
+        browser.shows("#facts", "Is tall")
+        browser.evaluate(f"""window.confirm = () => true; (real => window.fetch = (url, options) =>
+            real(url, {{ ...options, headers: {{ Authorization: "Bearer {expired}" }} }}))(fetch)""")
+        browser.press("#facts .danger")
+        browser.shows("#status", "That did not work", "expired")
+        assert browser.evaluate("key.checkVisibility()") and len(ann.persona.recall(user=ann.name)) == 1

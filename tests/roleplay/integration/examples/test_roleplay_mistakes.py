@@ -160,6 +160,30 @@ def test_the_script_quotes_only_what_answers_the_question(tab):
     say(tab, "What is my horse called?", "You have not told me that, Eve.")
 
 
+def test_the_script_follows_corrections_and_loose_questions(tab):
+    def ask(text, reply):
+        say(tab, text, "")
+        wait_until(lambda: lines(tab)[-2:] == [text, reply], reply)
+        settle(tab)
+
+    liv, birch, rex, oslo = "My sister is called Liv.", "Actually, my horse is called Birch.", "My dog is Rex.", "I live in Oslo."
+    for text in (liv, "My horse is called Ash.", birch, rex, oslo):
+        ask(text, "Tell me more, Eve.")
+    answers = {
+        "Do you remember my sister's name?": liv,
+        "What is my sister's name?": liv,
+        "What is my horse called?": birch,
+        "what is my dogs name?": rex,
+        "Where do I live?": oslo,
+    }
+    for question, statement in answers.items():
+        ask(question, f"I remember that you said: {statement}")
+    choose(tab, "Innkeeper", "#characters")
+    wait_until(lambda: "Oslo" not in tab.text("#story") and lines(tab), "the new chat")
+    for question, statement in answers.items():
+        ask(question, f"I remember that you said: {statement}")
+
+
 def test_a_double_click_acts_once_and_search_knows_titles_and_characters(tab, url):
     show_panel(tab, "library")
     double_click(tab, "Minstrel", "#characters")

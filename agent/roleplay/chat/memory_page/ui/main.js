@@ -15,6 +15,7 @@ async function request(path, body) {
   const response = await fetch(`/v1/${path}`, body ? { ...options, method: "POST", body: JSON.stringify(body) } : options).catch(() => null);
   const document = await response?.json().catch(() => null);
   if (!document || response.status >= 500) throw new Error(UNREACHABLE);
+  if (response.status === 401) element("sign-in").hidden = false; // the key has expired, or has been revoked
   if (!response.ok) throw new Error(document.error?.message ?? document.detail);
   return document;
 }
