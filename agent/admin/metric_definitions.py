@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from agent.proxy.datapath import DataPath
     from agent.proxy.routing.cluster import Cluster
     from agent.proxy.routing.endpoint import Endpoint
-    from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
+    from agent.proxy.telemetry.counters import ListenerCounters, Series, ServiceCounters
     from agent.proxy.telemetry.inbound import CallerCounters, Results
 
 
@@ -94,6 +94,7 @@ _AGENT: MetricSource[AgentContext] = MetricSource(METRICS)
 _PATH: MetricSource[DataPath] = MetricSource(METRICS)
 _SERVICE: MetricSource[ServiceCounters] = MetricSource(METRICS, "service")
 _TRAFFIC: MetricSource[_Traffic] = MetricSource(METRICS, "service")
+_ROUTE: MetricSource[Series] = MetricSource(METRICS, "service", "route", "code")
 _CALLER: MetricSource[CallerCounters] = MetricSource(METRICS, "port", "caller", "mtls")
 _CACHED: MetricSource[PartStats] = MetricSource(METRICS, "service")
 _OBJECTIVES: MetricSource[DeclaredObjectives] = MetricSource(METRICS, "service")
@@ -109,6 +110,11 @@ _TRAFFIC.histogram(
     "status class (0xx: the client disconnected first) and cache outcome",
     _request_durations,
     by=("code", "outcome"),
+)
+_ROUTE.histogram(
+    "pilotfish_route_duration_seconds",
+    "Request duration by named route, such as an HTTPRoute's rule (other: beyond 256 series), and status class",
+    lambda series: Buckets(LATENCY_BOUNDS_S, series.buckets, series.sum_s),
 )
 _SERVICE.counter(
     "pilotfish_requests_failed",
@@ -257,6 +263,10 @@ def collect(families: Families, agent: AgentContext, *, all_endpoints: bool) -> 
         _PLUGIN.collect(families, row, row["name"])
     for services in batched([*path.counters.values(), path.none], HISTOGRAMS_BATCH, strict=False):
         _collect_services(families, agent, services)
+        yield
+    for routes in batched(list(path.routes.series.items()), HISTOGRAMS_BATCH, strict=False):
+        labels = [(service, route, f"{code}xx") for (service, route, code), _ in routes]
+        _ROUTE.collect_many(families, [series for _, series in routes], labels)
         yield
     for callers in batched(list(path.inbound.callers.values()), BATCH // 4, strict=False):
         _CALLER.collect_many(families, callers, [_caller_labels(caller) for caller in callers])

@@ -37,7 +37,7 @@ from agent.proxy.routing.stall import StallDetector
 from agent.proxy.routing.table import RouteTable, RouteTarget
 from agent.proxy.shards.shard_set import OWNERS, ShardUse
 from agent.proxy.sink import ResponseSink
-from agent.proxy.telemetry.counters import ListenerCounters, ServiceCounters
+from agent.proxy.telemetry.counters import ListenerCounters, RouteCounters, ServiceCounters
 from agent.proxy.telemetry.inbound import InboundCounters
 from agent.proxy.telemetry.request_record import RequestRecord
 from agent.proxy.telemetry.tracer import Tracer
@@ -115,7 +115,7 @@ class RoutePolicy:
         """Request priority is only parsed at or above this number of in-flight requests."""
         on = set(settings.retries.on)
         self._outcomes = frozenset({code for name, code in _RETRY_OUTCOME.items() if name in on})
-        statuses: set[int] = set()
+        statuses: set[int] = set(settings.retries.statuses)
         if "5xx" in on:
             statuses.update(range(500, 600))
         if "gateway-error" in on:
@@ -178,6 +178,7 @@ class DataPath:
         self.none = ServiceCounters("")
         """Counters for requests without a service, such as malformed or unrouted ones."""
         self.inbound = InboundCounters()
+        self.routes = RouteCounters()
         self.listeners: list[ListenerCounters] = []
         self.unmatched_pass = False
         self.counts_probes = False

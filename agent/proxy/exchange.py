@@ -669,7 +669,11 @@ class Exchange(Reply):
         status = self.status
         if status == 421 or (self.policy is not None and self.policy.relays):
             books = self._count_at_owner(books)
-        books.record(self.outcome, status if status < 600 else 599, self.handshake_s if self.tunnel else elapsed)
+        latency_s = self.handshake_s if self.tunnel else elapsed
+        books.record(self.outcome, status if status < 600 else 599, latency_s)
+        target = self.plan.target
+        if target is not None and target.has_metrics:
+            path.routes.record(target.service, target.route, status, latency_s)
         if self.key_group < 0:
             self._count_outcome(books, elapsed)
         else:

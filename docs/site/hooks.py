@@ -23,6 +23,7 @@ USER_SECTIONS = {
         "getting-started/kubernetes",
         "getting-started/deployment",
         "getting-started/strict-mtls",
+        "getting-started/migrating",
         "getting-started/*",
     ),
     "Chat": (

@@ -63,6 +63,7 @@ class Pod:
         self.labels = labels_of(manifest)
         self.annotations = annotations_of(manifest)
         self._containers = {one["name"]: one for one in (*(manifest["spec"].get("initContainers") or ()), *manifest["spec"]["containers"])}
+        self.container_names = tuple(self._containers)
         self.running = running_pod(manifest)
         self.record = read_record(self.running.environ)
         self.agent = self._containers.get(constants.AGENT) if self.running.has_agent else None

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from time import time
 
 from agent.cli.kubectl import Kubectl, KubectlError
+from agent.cli.kubernetes_check import other_meshes
 from agent.cli.kubernetes_check.control_plane import check_authority, check_injection, check_serving_certificates, check_workloads
 from agent.cli.kubernetes_check.denials import check_denials
 from agent.cli.kubernetes_check.discovery import build_catalog, check_routes, check_service_annotations
@@ -65,10 +66,16 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
     except KubectlError as failure:
         yield not_checked("routes and other annotated objects", failure)
         routes, others, catalog = [], [], build_catalog(services, [])
-    labelled = {name for name, namespace in namespaces.items() if namespace.is_labelled}
+    labelled = {name: namespace for name, namespace in namespaces.items() if namespace.is_labelled}
     yield from check_service_annotations(catalog, services, pods, workloads)
     yield from check_routes(catalog, routes, pods, labelled)
     yield from check_misplaced([*workloads, *routes, *others])
+    yield from other_meshes.check_settings(labelled, [*workloads, *services, *routes])
+    yield from other_meshes.check_proxies(pods)
+    try:
+        yield from other_meshes.check_resources(kubectl, scope, labelled)
+    except KubectlError as failure:
+        yield not_checked("the resources of other meshes", failure)
     if any(pod.mtls != "disabled" for pod in pods.all):
         try:
             yield from check_scrapes(find_monitors(kubectl), find_scrapers(kubectl), services, pods)

@@ -188,7 +188,7 @@ class DiscoveryFeature(Feature):
     def _policy(self, name: str, info: ServiceInfo) -> Service:
         base = self.agent.settings.egress.passthrough
         try:
-            return _over_policy(info.config, base)
+            return _over_policy(info.config | info.newer_config, base)
         except msgspec.ValidationError as error:  # from a newer injector
             self.agent.log.warning("discovered policy ignored", service=name, error=str(error))
             return _over_policy({}, base)

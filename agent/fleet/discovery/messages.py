@@ -86,6 +86,8 @@ class ServiceInfo(Struct):
     """If empty, requests go to `cluster_ip`."""
     cluster_ip: Backend | None = None
     shards: DeclaredShards | None = None
+    newer_config: dict[str, Any] = {}
+    """Replaces keys of `config`, with values that an agent of 0.9 cannot read."""
 
 
 class Hello(Struct, tag="hello"):

@@ -21,6 +21,7 @@ from agent.fleet.injector import constants, containers, record
 from agent.fleet.injector.annotations import BadPod, Unprotected, is_wanted
 from agent.fleet.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.fleet.injector.config import METRICS_TARGET, InjectorConfig, SidecarConfig
+from agent.fleet.injector.other_meshes import other_mesh_problem
 from agent.fleet.injector.pod_schema import shape_problem
 from agent.fleet.injector.pod_warnings import (
     dns_warnings,
@@ -179,6 +180,8 @@ def _inject(
         _strip(spec)
         if not spec.get("containers"):
             raise BadPod("the pod has no container other than the agent")
+    if problem := other_mesh_problem((one["name"] for one in _all(spec)), metadata.get("labels") or {}, namespace.labels):
+        raise BadPod(problem)
     base_config = agent_config
     if requested.config and (taken := _declared_ports(spec) & bound_ports(agent_config)):
         base_config = "{}"
@@ -328,8 +331,6 @@ def _refuse_conflicts(spec: dict[str, Any], ports: frozenset[int]) -> None:
             if one["name"] in own:
                 raise BadPod(f"a {kind} of the pod is called {one['name']}, a name that the agent needs")
     for container in _all(spec):
-        if container["name"] == "istio-proxy":  # Istio's container does not declare its ports
-            raise BadPod("the pod has Istio's proxy (istio-proxy), which listens on the agent's ports: inject only one of them")
         for port in container.get("ports") or ():
             if port.get("containerPort") in ports:
                 raise BadPod(f"container {container['name']} has port {port['containerPort']}, which the agent needs in the same pod")

@@ -53,6 +53,9 @@ def answer_hit(connection: Downstream, head: RequestHead, plan: RequestPlan, sta
         counters.hit_ok.record(elapsed)
     else:
         counters.record(HIT, entry.status, elapsed)
+    target = policy.target
+    if target.has_metrics:
+        path.routes.record(target.service, target.route, entry.status, elapsed)
     if listener_context.kind == INGRESS:
         caller = connection.caller_counters()
         caller.requests.ok += 1

@@ -173,6 +173,8 @@ class Retries(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
         "gateway-error",
     )
     """``grpc-unavailable`` resends gRPC calls that fail with UNAVAILABLE before any response headers, although they are POSTs."""
+    statuses: tuple[Annotated[int, Meta(ge=400, le=599)], ...] = ()
+    """Further status codes to retry."""
     backoff_base: Duration = 0.025
     """Full jitter between 0 and base × 2ⁿ."""
     backoff_max: Duration = 0.25
@@ -265,6 +267,8 @@ class Match(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Required header values. ``*`` matches any value, and ``~…`` is a regular expression."""
     query: dict[str, str] = {}
     """Required query parameters, compared after decoding. Of a repeated parameter, the first counts."""
+    query_regex: dict[str, str] = {}
+    """The same, with regular expressions that must match the whole value."""
 
 
 class Rewrite(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -346,7 +350,7 @@ class Route(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """One rule of a service. The first that matches wins. Each field that a route leaves out is inherited from the service."""
 
     name: str = ""
-    """Identifies the route in diagnostics, such as ``pilotfish why``."""
+    """Identifies the route in diagnostics, such as ``pilotfish why``, and gives it metrics of its own."""
     match: Match = Match()
     split: tuple[Split, ...] = ()
     """Weighted destinations. Defaults to the route's own service."""

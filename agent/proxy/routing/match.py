@@ -29,7 +29,7 @@ def shadows(earlier: Match, later: Match) -> bool:
     """Return whether the earlier match is sure to take every request of the later one."""
     if earlier == later:
         return True
-    if earlier.regex or earlier.hosts or earlier.headers or earlier.query:
+    if earlier.regex or earlier.hosts or earlier.headers or earlier.query or earlier.query_regex:
         return False
     if earlier.methods and not (later.methods and set(later.methods) <= set(earlier.methods)):
         return False
@@ -77,6 +77,9 @@ class Matcher:
         self._pattern = config.prefix.rstrip("/") + "/*" if config.prefix else config.path
         self._methods = frozenset(name.encode("latin-1") for method in config.methods for name in (method, method.upper()))
         self._query = [(name.encode(), value.encode()) for name, value in config.query.items()]
+        self._query_patterns: list[tuple[bytes, Any]] = [
+            (name.encode(), re.compile(text.encode("latin-1"))) for name, text in config.query_regex.items()
+        ]
         self._headers: list[tuple[bytes, bytes, Any]] = []
         for name, value in config.headers.items():
             pattern = re.compile(value[1:].encode("latin-1")) if value.startswith("~") else None
@@ -132,4 +135,8 @@ class Matcher:
         for name, value in self._query:
             if query_value(head.target, name) != value:
                 return f"query parameter {name.decode()} is not {value.decode()}"
+        for name, pattern in self._query_patterns:
+            found = query_value(head.target, name)
+            if found is None or pattern.fullmatch(found) is None:
+                return f"query parameter {name.decode()} does not match"
         return ""

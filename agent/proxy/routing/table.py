@@ -115,6 +115,7 @@ class RouteTarget:
     ) -> None:
         self.service = name
         self.route = route_name
+        self.has_metrics: bool = route is not None and route.name not in ("", name)
         self.key_space = ""
         """Added to the cache key of a route that matches on headers, so that it shares no responses with other routes."""
         self.scope = Scope(name, service, route_name, route)
@@ -281,7 +282,7 @@ class ServiceRoutes:
         for index, route in enumerate(service.routes):
             own = limiters_for(route.rate_limits, before.own_limits(index, route) if before is not None else [])
             target = RouteTarget(name, route.name or f"{name}#{index}", service, route, limits, own)
-            if route.match.headers or route.match.query:
+            if route.match.headers or route.match.query or route.match.query_regex:
                 target.key_space = f"#{index}"
             for number, share in enumerate(target.shares):
                 share.key_space = f"#{index}.{number}"  # its header rules may change the response

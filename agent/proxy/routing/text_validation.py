@@ -134,6 +134,7 @@ def _redirect(redirect: Redirect, path: str) -> Iterator[Text]:
 def _regexes(route: Route, path: str) -> Iterator[tuple[str, str]]:
     texts = [(f"{path}.match.regex", route.match.regex)]
     texts += [(f"{path}.match.headers.{name}", value[1:]) for name, value in route.match.headers.items() if value.startswith("~")]
+    texts += [(f"{path}.match.query_regex.{name}", text) for name, text in route.match.query_regex.items()]
     rewrite = route.rewrite or Rewrite()
     for where, text in [*texts, (f"{path}.rewrite.regex", rewrite.regex)]:
         try:

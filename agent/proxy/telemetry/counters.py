@@ -36,6 +36,9 @@ STOPS_PER_RESPONSE: Final = 4
 USUAL_WAITS_MAX: Final = 16
 """The most requests that a service can leave hanging before they count as failures."""
 
+ROUTE_SERIES_MAX: Final = 256
+"""Further ones count under `OTHER_ROUTES`."""
+OTHER_ROUTES: Final = "other"
 CREDENTIAL_NAMES_MAX: Final = 32
 CLASSES: Final = 6
 LATENCY_BOUNDS_S: Final = (
@@ -190,6 +193,22 @@ class ServiceCounters:
 
     def flag(self, flag: str) -> None:
         self.flags[flag] = self.flags.get(flag, 0) + 1
+
+
+class RouteCounters:
+    """Latency histograms by service, named route and status class."""
+
+    def __init__(self) -> None:
+        self.series: dict[tuple[str, str, int], Series] = {}
+
+    def record(self, service: str, route: str, status: int, latency_s: float) -> None:
+        key = (service, route, min(status // 100, CLASSES - 1))
+        series = self.series.get(key)
+        if series is None:
+            if len(self.series) >= ROUTE_SERIES_MAX:
+                key = (OTHER_ROUTES, OTHER_ROUTES, key[2])
+            series = self.series.setdefault(key, Series())
+        series.record(latency_s)
 
 
 class ListenerCounters:

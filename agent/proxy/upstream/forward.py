@@ -508,7 +508,7 @@ class Forward(AttemptOwner):
             self.policy.counters.denied += 1
         if self.path.plugins.upstream_hooks:
             self.path.plugins.upstream_result(self.cluster.name, attempt.endpoint.address, attempt.code, latency, attempt.number)
-        retriable = (status >= 409 and self.policy.retries_status(status)) or self._retries_call(attempt)
+        retriable = (status >= 400 and self.policy.retries_status(status)) or self._retries_call(attempt)
         code = attempt.code
         if not attempt.sent and self.policy.retries_outcome(outcome.CONNECT_FAILURE):  # the endpoint's sidecar could not connect
             retriable = True

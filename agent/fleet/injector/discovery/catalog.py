@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from agent.fleet.discovery.messages import POD, Backend, Declaration, DeclaredShards, Membership, Resolution, ServiceInfo
 from agent.fleet.injector.constants import CANARY, INGRESS_PORT, OWN_PORTS, PREFIX
 from agent.fleet.injector.discovery.declared import Declared, declared_by
-from agent.fleet.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, merge_routes
+from agent.fleet.injector.discovery.http_routes import INVALID_BACKEND, ServicePort, Translation, for_previous_release, merge_routes
 from agent.fleet.injector.discovery.objects import EndpointSlice, HttpRoute, Node, Pod, Port, Service
 from agent.fleet.kubernetes.reflector import Key, Resource
 from agent.fleet.ports import in_ranges
@@ -125,7 +125,10 @@ class Catalog:
         services = {str(backend): self._describe(*found) for backend in backends if (found := self._find_port(backend))}
         if any(translation.unresolved for translation in translations):
             services[INVALID_BACKEND] = ServiceInfo({}, [])
-        info.config["routes"] = merge_routes(translations)
+        routes = merge_routes(translations)
+        info.config["routes"] = for_previous_release(routes)
+        if routes != info.config["routes"]:
+            info.newer_config = {"routes": routes}
         name = str(ServicePort(*service.key, number))
         return Resolution(host, number, name, info.cluster_ip.identity, {**services, name: info})
 

@@ -8,14 +8,16 @@ import msgspec
 from msgspec import Meta, Struct
 
 from agent.core.units import quantity
+from agent.fleet.injector.discovery.expressions import checked_regex
 from agent.fleet.injector.discovery.objects import GrpcRoute, HttpRoute
-from agent.proxy.routing.config import Service
+from agent.proxy.routing.config import Retries, Service
 from agent.proxy.routing.table import conflicts
 
 INVALID_BACKEND: Final = "invalid-backend:0"
 """A service without endpoints, which takes the share of unresolved backends."""
 _AUTHORIZING_FILTERS: Final = ("ExtensionRef", "ExternalAuth")
 ANY: Final = "*"
+BACKOFF_GROWTH_MAX: Final = 10
 _ALLOW_ORIGIN: Final = "Access-Control-Allow-Origin"
 _ALLOW_CREDENTIALS: Final = "Access-Control-Allow-Credentials"
 
@@ -100,14 +102,14 @@ class _Strict(Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
 
 
 class _Path(_Strict, frozen=True):
-    type: Literal["Exact", "PathPrefix", "AnyGrpcService"] = "PathPrefix"
+    type: Literal["Exact", "PathPrefix", "RegularExpression", "GrpcPattern"] = "PathPrefix"
     value: str = "/"
 
 
 class _Header(_Strict, frozen=True):
     name: str
     value: str
-    type: Literal["Exact"] = "Exact"
+    type: Literal["Exact", "RegularExpression"] = "Exact"
 
 
 class _Match(_Strict, frozen=True):
@@ -118,7 +120,7 @@ class _Match(_Strict, frozen=True):
 
 
 class _GrpcMethod(_Strict, frozen=True):
-    type: Literal["Exact"] = "Exact"
+    type: Literal["Exact", "RegularExpression"] = "Exact"
     service: str = ""
     method: str = ""
 
@@ -129,9 +131,14 @@ class _GrpcMatch(_Strict, frozen=True):
 
     def as_http(self) -> _Match:
         service, method = self.method.service, self.method.method
+        if self.method.type == "RegularExpression":
+            service, method = (checked_regex(part).removeprefix("^").removesuffix("$") if part else "[^/]+" for part in (service, method))
+            return _Match(_Path("GrpcPattern", f"/(?:{service})/(?:{method})"), self.headers)
         if not method:
             return _Match(_Path("PathPrefix", f"/{service}"), self.headers)
-        return _Match(_Path("Exact", f"/{service}/{method}") if service else _Path("AnyGrpcService", method), self.headers)
+        return _Match(
+            _Path("Exact", f"/{service}/{method}") if service else _Path("GrpcPattern", f"/[^/]+/{re.escape(method)}"), self.headers
+        )
 
 
 class _HeaderModifier(_Strict, frozen=True):
@@ -205,12 +212,34 @@ class _Timeouts(_Strict, frozen=True):
     backend_request: str = ""
 
 
+class _Retry(_Strict, frozen=True):
+    codes: tuple[int, ...] = ()
+    attempts: int = 1
+    backoff: str = ""
+
+    def as_retries(self) -> dict[str, Any]:
+        retries = {"attempts": self.attempts, "on": ["connect-failure", "reset", "timeout"], "statuses": self.codes}
+        if not self.backoff:
+            return retries
+        base_s = _seconds(self.backoff)
+        return {**retries, "backoff_base": base_s, "backoff_max": max(BACKOFF_GROWTH_MAX * base_s, Retries().backoff_max)}
+
+
+def _seconds(duration: str) -> float:
+    """A Gateway API duration has up to four parts, as in ``1m30s``. Raises ValueError."""
+    parts = re.findall(r"[0-9]{1,5}(?:h|ms|m|s)", duration)
+    if "".join(parts) != duration:
+        raise ValueError(f"found {duration[:60]!r}, expected a duration such as 1m30s")
+    return sum(quantity(part, "duration") or 0.0 for part in parts)
+
+
 class _Rule(_Strict, frozen=True):
     name: str = ""
     matches: tuple[_Match, ...] = ()
     filters: tuple[_Filter, ...] = ()
     backend_refs: tuple[_BackendRef, ...] = ()
     timeouts: _Timeouts = _Timeouts()
+    retry: _Retry | None = None
 
 
 class _MatchRoutes(NamedTuple):
@@ -218,6 +247,7 @@ class _MatchRoutes(NamedTuple):
 
     match: dict[str, Any]
     routes: list[dict[str, Any]]
+    path_type: str
 
 
 class Translation:
@@ -239,11 +269,13 @@ class Translation:
                 self.unsupported.append(f"spec.rules[{index}]: {str(error).replace('unknown field', 'unsupported field')}")
 
     def _translate(self, index: int, document: dict[str, Any]) -> list[_MatchRoutes]:
+        is_refused = False
         holders = [one for one in (document, *(document.get("backendRefs") or ())) if isinstance(one, dict)]
         for kind in _AUTHORIZING_FILTERS:
             if any(isinstance(one, dict) and one.get("type") == kind for holder in holders for one in holder.get("filters") or ()):
                 self.unresolved.append(("InvalidKind", f"spec.rules[{index}]: the {kind} filter is unsupported, so requests get 500"))
                 document = {"matches": document.get("matches", ())}  # dropping the rule would let requests skip the filter
+                is_refused = True
         is_grpc = isinstance(self._route, GrpcRoute)
         if is_grpc:
             matches = msgspec.convert(document.get("matches") or (), tuple[_GrpcMatch, ...])
@@ -265,9 +297,11 @@ class Translation:
         limits = {"request": rule.timeouts.request, "attempt": rule.timeouts.backend_request}
         common = {
             "name": name,
-            "timeouts": {limit: quantity(text, "duration") for limit, text in limits.items() if text},
+            "timeouts": {limit: _seconds(text) for limit, text in limits.items() if text},
             **({"mirror": copies} if copies else {}),
+            **({"retries": rule.retry.as_retries()} if rule.retry is not None else {}),
         }
+        reaches_parent = not rule.backend_refs and not is_refused
         cors = next((one.cors for one in rule.filters if one.cors is not None), None)
         routes = []
         for match in rule.matches or (_Match(),):
@@ -275,12 +309,12 @@ class Translation:
             complete = route if "redirect" in route else {**route, "split": split}
             services = [str(part["service"]) for part in (*split, *copies)]
             _validate([complete], services)
-            is_valid = "redirect" in route or any(part["service"] != INVALID_BACKEND for part in split)
+            is_valid = reaches_parent or "redirect" in route or any(part["service"] != INVALID_BACKEND for part in split)
             variants = [complete if is_valid else {**route, "respond": invalid}]
             if cors is not None:
                 variants = with_cors(variants[0], cors)
                 _validate(variants, services)
-            routes.append(_MatchRoutes(route["match"], variants))
+            routes.append(_MatchRoutes(route["match"], variants, match.path.type))
         return routes
 
     def _backend(self, ref: _Reference) -> str:
@@ -298,19 +332,30 @@ class Translation:
 def _validate(routes: list[dict[str, Any]], services: list[str]) -> None:
     """Raises ValueError if an agent would refuse the routes, which may name these services."""
     known = dict.fromkeys(services, Service(endpoints=("backend:80",)))
-    for path, message in conflicts({"": msgspec.convert({"routes": routes}, Service), **known}):
+    for path, message in conflicts({"": msgspec.convert({"routes": routes, "endpoints": ["parent:80"]}, Service), **known}):
         raise ValueError(f"{path.partition('].')[2]}: {message}")
 
 
 def _match(match: _Match) -> dict[str, Any]:
     path = {"path": match.path.value} if match.path.type == "Exact" else {"prefix": match.path.value.rstrip("/") or "/"}
-    if match.path.type == "AnyGrpcService":
-        path = {"regex": f"/[^/]+/{re.escape(match.path.value)}"}
-    query = {parameter.name: parameter.value for parameter in reversed(match.query_params)}
-    # The first entry for a name counts. To the agent, a leading `*` or `~` is an operator.
-    values = {header.name.lower(): header.value for header in reversed(match.headers)}
-    headers = {name: "~" + re.escape(value) if value.startswith(("*", "~")) else value for name, value in values.items()}
-    return {**path, "methods": [match.method] if match.method else [], "headers": headers, **({"query": query} if query else {})}
+    if match.path.type in ("RegularExpression", "GrpcPattern"):
+        path = {"regex": checked_regex(match.path.value)}
+    # The first entry for a name counts.
+    headers = {header.name.lower(): _header_condition(header) for header in reversed(match.headers)}
+    parameters = {parameter.name: parameter for parameter in reversed(match.query_params)}.values()
+    queries = {
+        "query": {one.name: one.value for one in parameters if one.type == "Exact"},
+        "query_regex": {one.name: checked_regex(one.value) for one in parameters if one.type != "Exact"},
+    }
+    methods = [match.method] if match.method else []
+    return {**path, "methods": methods, "headers": headers, **{kind: values for kind, values in queries.items() if values}}
+
+
+def _header_condition(header: _Header) -> str:
+    """To the agent, a leading `*` or `~` is an operator."""
+    if header.type == "RegularExpression":
+        return "~" + checked_regex(header.value)
+    return "~" + re.escape(header.value) if header.value.startswith(("*", "~")) else header.value
 
 
 def _header_rules(filters: Iterable[_Filter | _HeaderFilter]) -> dict[str, Any]:
@@ -346,13 +391,22 @@ def _rewritten_path(path: _PathModifier, match: _Match) -> dict[str, str]:
 
 
 def merge_routes(translations: Iterable[Translation]) -> list[dict[str, Any]]:
-    """All routes by Gateway API precedence. `translations` are ordered oldest first, which breaks ties."""
+    """All routes by Gateway API precedence. `translations` are ordered oldest first, which breaks ties.
+
+    The API leaves open where regular expressions rank. Here they come between exact paths and prefixes.
+    """
 
     def specificity(group: _MatchRoutes) -> tuple[int, ...]:
         match = group.match
-        conditions = (len(match.get(name, ())) for name in ("methods", "headers", "query"))
-        return "path" in match, len(match.get("prefix", "/")), "regex" in match, *conditions
+        path = [group.path_type == "Exact", group.path_type == "RegularExpression", len(match.get("prefix", "/")), "regex" in match]
+        return *path, len(match["methods"]), len(match["headers"]), len(match.get("query", ())) + len(match.get("query_regex", ()))
 
     groups = sorted((group for translation in translations for group in translation.routes), key=specificity, reverse=True)
     routes = [route for group in groups for route in group.routes]
     return [*routes, {"name": "unmatched", "respond": {"status": 404, "body": "no HTTPRoute rule matches\n"}}] if routes else []
+
+
+def for_previous_release(routes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The routes without what an agent of 0.9 does not know, since that would make it ignore the Service's whole policy."""
+    readable = [route for route in routes if "query_regex" not in route.get("match", ())]
+    return [{name: value for name, value in route.items() if name != "retries"} for route in readable]

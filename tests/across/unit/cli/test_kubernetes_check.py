@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from agent.cli.kubernetes_check import other_meshes
 from agent.cli.kubernetes_check.control_plane import check_authority, check_serving_certificates
 from agent.cli.kubernetes_check.discovery import build_catalog, check_service_annotations
 from agent.cli.kubernetes_check.objects import Pods
@@ -17,6 +18,7 @@ from agent.cli.kubernetes_check.release import Release
 from agent.cli.kubernetes_check.scrapes import check_scrapes
 from agent.cli.kubernetes_check.workloads import check_misplaced, check_templates
 from agent.fleet.identity.authority import advance
+from agent.fleet.injector.annotations import BadPod
 from agent.fleet.injector.config import InjectorConfig, IssuerConfig, SidecarConfig
 from agent.fleet.injector.pod import PASS_ALL, inject
 from agent.fleet.injector.policy import Namespace
@@ -238,3 +240,33 @@ def test_an_annotation_on_a_workload_counts_only_if_its_template_has_it_too():
 )
 def test_labels_and_annotations_of_a_namespace_that_are_mixed_up(namespace):
     assert summary(check_namespaces(RELEASE, {"shop": namespace})) == [("annotation", True)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "remedies"),
+    [
+        ({"config.linkerd.io/skip-outbound-ports": "25"}, ["pilotfish.io/exclude-outbound-ports"]),
+        ({"proxy.istio.io/config": "{}", "linkerd.io/inject": "enabled"}, ["Remove it", "Remove it"]),
+        ({"linkerd.io/inject": "disabled", "sidecar.istio.io/inject": "false"}, []),
+        ({"linkerd.io/inject": "enabled", "pilotfish.io/inject": "false"}, []),
+    ],
+)
+def test_settings_of_other_meshes_in_a_namespace_that_has_moved(settings, remedies):
+    workloads = [deployment(in_template=settings)]
+    found = list(other_meshes.check_settings({"shop": SHOP}, workloads))
+    assert all(remedy in one.do for remedy, one in zip(remedies, found, strict=True))
+    assert list(other_meshes.check_settings({}, workloads)) == []
+
+
+@pytest.mark.parametrize(
+    ("container", "labels", "remedy"),
+    [
+        ("linkerd-proxy", {}, "linkerd.io/inject: disabled"),
+        ("istio-proxy", {}, "sidecar.istio.io/inject"),
+        ("app", {"istio.io/dataplane-mode": "ambient"}, "istio.io/dataplane-mode: none"),
+    ],
+)
+def test_a_pod_in_another_mesh_is_refused_with_the_remedy(container, labels, remedy):
+    manifest = {"kind": "Pod", "spec": {"containers": [{"name": container, "image": "app"}]}}
+    with pytest.raises(BadPod, match=remedy):
+        inject(manifest, CONFIG, namespace=Namespace("shop", labels))
