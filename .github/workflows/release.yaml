@@ -1,4 +1,5 @@
-# A tag such as v0.9.0 publishes the wheels, sdists and chart as a GitHub release, and the images to GitHub Packages.
+# A tag such as v0.9.0 publishes the wheels, sdists and chart as a GitHub release, and the images and chart to GitHub Packages.
+# Each image's SBOM is a file of the release.
 name: release
 
 on:
@@ -74,6 +75,24 @@ jobs:
             docker/check-image.sh "$target:$ARCHITECTURE"
           done
           docker save --output "$ARCHITECTURE.tar" "pilotfish:$ARCHITECTURE" "slim:$ARCHITECTURE"
+      - run: mkdir sbom
+      - uses: anchore/sbom-action@v0
+        with:
+          image: docker:pilotfish:${{ matrix.architecture }}
+          output-file: sbom/pilotfish-${{ matrix.architecture }}.spdx.json
+          upload-artifact: false
+          upload-release-assets: false
+      - uses: anchore/sbom-action@v0
+        with:
+          image: docker:slim:${{ matrix.architecture }}
+          output-file: sbom/pilotfish-slim-${{ matrix.architecture }}.spdx.json
+          upload-artifact: false
+          upload-release-assets: false
+      - uses: actions/upload-artifact@v7
+        with:
+          name: dist-sbom-${{ matrix.architecture }}
+          path: sbom/
+          if-no-files-found: error
       - uses: actions/upload-artifact@v7
         with:
           name: images-${{ matrix.architecture }}
@@ -110,6 +129,10 @@ jobs:
           echo "$GH_TOKEN" | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
           push pilotfish "$image"
           push slim "$image-slim"
+      - name: Push the chart as an OCI artifact
+        run: |
+          echo "$GH_TOKEN" | helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
+          helm push "dist/pilotfish-${GITHUB_REF_NAME#v}.tgz" "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
       - name: Publish the release with its section of the changelog
         run: |
           awk -v version="${GITHUB_REF_NAME#v}" '/^## / { wanted = ($2 == version); next } wanted' CHANGELOG.md > notes.md

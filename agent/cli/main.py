@@ -62,6 +62,7 @@ GROUPS = {
         "injector": "--patch deployment.yaml",
         "callers": "--namespace shop --strict",
         "certificate": "--namespace pilotfish",
+        "dependents": "--injector pilotfish-injector.pilotfish.svc",
         "node-plugin": "--conf-dir /etc/cni/net.d",
         "pod": "await --timeout 30s",
     },

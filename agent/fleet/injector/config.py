@@ -56,16 +56,16 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Overrides the same fields of `application`. Applies only with `inbound_port`."""
     forwarded_headers: Literal["", "x-forwarded", "forwarded", "both", "off"] = ""
     """Overrides `headers.forwarded`. ``off`` leaves all forwarding headers as they arrive."""
-    cache_size: Size = 64 * 1024 * 1024
+    cache_size: Size = 16 * 1024 * 1024
     """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match."""
     cpu_request: Quantity = "50m"
     """The agent container's CPU request, as a Kubernetes quantity."""
     cpu_limit: Quantity = "1"
     """An agent uses one core at most."""
     memory_request: Quantity = ""
-    """Defaults to the cache size plus 64 MiB."""
+    """Defaults to the cache size plus 48 MiB, and to at least 128 MiB with a `config` or `secret`, as in a fleet."""
     memory_limit: Quantity = ""
-    """Defaults to 1.5 times the cache size plus 160 MiB."""
+    """Defaults to 1.5 times the cache size plus 160 MiB, and at least 256 MiB."""
     admin: Literal["pod", "agent"] = "pod"
     """Access to the admin API, which can change fleet-wide state (keys, members, purges). ``pod`` serves it at 127.0.0.1:15020. ``agent``
     restricts it to the agent's container and ``kubectl exec``, which keeps out a compromised application, but also denies it ``POST

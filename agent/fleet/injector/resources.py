@@ -15,6 +15,11 @@ from agent.fleet.kubernetes.quantities import amount, is_guaranteed, written
 
 MIB: Final = 1024 * 1024
 IDLE_MEMORY: Final = 64 * MIB
+PROXY_MEMORY: Final = 48 * MIB
+"""What an agent that only proxies uses under ordinary traffic, beside its cache."""
+CONFIGURED_REQUEST_MIN: Final = 128 * MIB
+"""For an agent with a ConfigMap or the fleet's keys, which may run any feature."""
+LIMIT_MIN: Final = 256 * MIB
 GUARANTEED_CPU_MIN: Final = Decimal("0.1")
 _UNBOUNDED: Final = Decimal("Infinity")
 
@@ -41,7 +46,7 @@ def fit(
     guaranteed = is_guaranteed([spec] if pod_level else [*(spec.get("initContainers") or ()), *spec["containers"]])
     defaults = {
         "cpu": (Decimal("0.05"), Decimal(1)),
-        "memory": (_whole_mib(sidecar.cache_size + IDLE_MEMORY), _whole_mib(sidecar.cache_size * 3 // 2 + MEMORY_OVERHEAD)),
+        "memory": _default_memory(sidecar),
     }
     changes: dict[str, Any] = {}
     warnings = []
@@ -72,6 +77,13 @@ def fit(
         if changes.get("cache_size") != room:
             warnings.append(f"pilotfish: the agent and its cache may not fit in the memory limit of {memory}")
     return structs.replace(sidecar, **changes), warnings
+
+
+def _default_memory(sidecar: SidecarConfig) -> tuple[Decimal, Decimal]:
+    """The request and the limit."""
+    request = max(sidecar.cache_size + PROXY_MEMORY, CONFIGURED_REQUEST_MIN if sidecar.config or sidecar.secret else 0)
+    limit = max(sidecar.cache_size * 3 // 2 + MEMORY_OVERHEAD, LIMIT_MIN)
+    return _whole_mib(request), _whole_mib(limit)
 
 
 def redirect_cpu(sidecar: SidecarConfig, spec: dict[str, Any], limits: Sequence[Limit]) -> str:

@@ -197,3 +197,11 @@ livenessProbe:
   timeoutSeconds: 5
   failureThreshold: 6
 {{- end }}
+
+{{- /* The slim image, unless a digest pins the full one, or the chart gives sidecars a job that needs an extra. */}}
+{{- define "pilotfish.sidecarImage" -}}
+{{- $agent := .Values.injector.agentConfig | default dict -}}
+{{- $routesSql := or $agent.database (and (.Values.database).config (not (.Values.database).shared)) -}}
+{{- $needsExtras := or $routesSql ($agent.documents).data ($agent.documents).postgres ($agent.chat).qdrant -}}
+{{- .Values.image.sidecar | default (print (include "pilotfish.image" .) (empty (or .Values.image.digest $needsExtras) | ternary "-slim" "")) -}}
+{{- end }}

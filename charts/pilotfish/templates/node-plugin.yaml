@@ -39,7 +39,7 @@ spec:
       {{- include "pilotfish.imagePullSecrets" . | nindent 6 }}
       containers:
         - name: node
-          image: {{ .Values.image.sidecar | default (include "pilotfish.image" .) | quote }}
+          image: {{ include "pilotfish.sidecarImage" . | quote }}
           {{- with .Values.image.pullPolicy }}
           imagePullPolicy: {{ . }}
           {{- end }}
@@ -63,7 +63,7 @@ spec:
         {{- if $chained }}
         # If the node cannot provide a CNI folder, only this container fails, and pods still get their rules from the other.
         - name: chain
-          image: {{ .Values.image.sidecar | default (include "pilotfish.image" .) | quote }}
+          image: {{ include "pilotfish.sidecarImage" . | quote }}
           {{- with .Values.image.pullPolicy }}
           imagePullPolicy: {{ . }}
           {{- end }}

@@ -9,7 +9,8 @@ next. Nothing is pulled from a registry, so these are stand-ins:
 - The Qdrant image: the client's local mode behind an HTTP server. Compose's other profiles run only as processes.
 - The pause image: `catatonit`.
 - metrics-server: a script that serves the kubelet's container statistics as the resource metrics API.
-- The Gateway API's HTTPRoute CRD: a CRD without a schema.
+- The CRDs of the Gateway API, Linkerd and Istio: CRDs without a schema.
+- Linkerd: a webhook that adds an idle container named `linkerd-proxy`.
 - A browser: a script that makes the page's requests.
 - A registry, a load balancer and a volume provisioner: `ctr images import`, a ClusterIP and local volumes.
 - A power cut: SIGKILL for every process, and new namespaces. The page cache survives, so this does not test `fsync`.

@@ -56,7 +56,9 @@ pilotfish() {{
 
 @contextmanager
 def new_cluster(name, *images):
-    """Afterwards, the pods' status and logs are in `log/NAME.log`."""
+    """Afterwards, the pods' status and logs are in `log/NAME.log`. The full image brings the slim one, for sidecars."""
+    if FULL in images and SLIM not in images:
+        images = (*images, SLIM)
     try:
         run(f"tests/across/containers/node/cluster.sh {' '.join(images)}")
         run("cat > /state/k8s/values.json", json.dumps(NODE_VALUES))
@@ -105,6 +107,18 @@ def pod(name, container, annotations=None, **spec):
 def service(name, port, target_port):
     spec = {"selector": {"app": name}, "ports": [{"port": port, "targetPort": target_port}]}
     return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}
+
+
+def schemaless_crd(group, kind):
+    """Tests must spell out the fields that the real CRD would default."""
+    plural, schema = f"{kind.lower()}s", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    version = {"name": "v1", "served": True, "storage": True, "subresources": {"status": {}}, "schema": schema}
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}", "annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}},
+        "spec": {"group": group, "scope": "Namespaced", "names": {"plural": plural, "kind": kind}, "versions": [version]},
+    }
 
 
 def restart_counts():

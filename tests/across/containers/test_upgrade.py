@@ -75,7 +75,8 @@ def agent_images():
 def shell():
     build("full", "stores", f"release-{RELEASE}")
     run(f"docker tag registry.example/released:{RELEASE} {PREVIOUS} && docker tag {FULL} {CURRENT}")
-    with cluster.new_cluster("upgrade", PREVIOUS, CURRENT, *STORES), cluster.terminal("upgrade") as shell:
+    run(f"docker tag {FULL}-slim {CURRENT}-slim")
+    with cluster.new_cluster("upgrade", PREVIOUS, CURRENT, f"{CURRENT}-slim", *STORES), cluster.terminal("upgrade") as shell:
         region.start_stores()
         region.create_injected_namespace("games")
         run("kubectl --namespace games create serviceaccount game")
@@ -97,7 +98,7 @@ def test_the_pages_commands_upgrade_every_agent(shell):
     assert_no_request_has_failed()
     assert agent_images() == {PREVIOUS}
     follow(shell, "On Kubernetes", "operations/upgrading.md")
-    wait_until(lambda: agent_images() == {CURRENT}, "the former pods to end", WAIT_S, interval_s=2)
+    wait_until(lambda: agent_images() == {CURRENT, f"{CURRENT}-slim"}, "the former pods to end", WAIT_S, interval_s=2)
     await_more_requests()
     assert cluster.restart_counts() == {}
 

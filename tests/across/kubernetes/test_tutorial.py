@@ -95,5 +95,6 @@ def test_two_regions(regions, tmp_path):
             pods = [pod for _, node in regions.values() for namespace in ("pilotfish", "tavern") for pod in node.pods(namespace, "")]
             used |= {one["image"] for pod in pods for one in (*pod.spec.get("initContainers", ()), *pod.spec["containers"])}
     pushed = pushed_images(tmp_path / "docker.log")
-    assert pushed == {APP_IMAGE: "examples/roleplay/Dockerfile", f"{REGISTRY}/pilotfish:tutorial": "docker/Dockerfile"}
+    ours = {f"{REGISTRY}/pilotfish:{tag}": "docker/Dockerfile" for tag in ("tutorial", "tutorial-slim")}
+    assert pushed == {APP_IMAGE: "examples/roleplay/Dockerfile", **ours}
     assert used == pushed.keys()

@@ -49,10 +49,8 @@ data:
       listen: {{ ternary "[::]:15443" "0.0.0.0:15443" (eq (first .Values.ipFamilies) "ipv6") | quote }}
       certificate: /etc/pilotfish/tls/tls.crt
       key: /etc/pilotfish/tls/tls.key
-      image: {{ .Values.image.sidecar | default (include "pilotfish.image" .) | quote }}
-      {{- with .Values.injector.allowedImages }}
-      allowed_images: {{ toJson . }}
-      {{- end }}
+      image: {{ include "pilotfish.sidecarImage" . | quote }}
+      allowed_images: {{ append (.Values.injector.allowedImages | default list) (include "pilotfish.image" .) | toJson }}
       image_pull_policy: {{ .Values.image.pullPolicy | quote }}
       kubernetes: {{ .Values.kubernetesVersion | default .Capabilities.KubeVersion.Version | quote }}
       ip_families: {{ toJson .Values.ipFamilies }}

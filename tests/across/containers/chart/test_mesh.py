@@ -13,7 +13,7 @@ from tests.across.containers.chart.kubernetes import (
     wait,
 )
 from tests.across.containers.chart.pods import IDLE, PROBE, SERVER, deployment, injectors, names, pods, served_by, service
-from tests.across.containers.cluster import apply
+from tests.across.containers.cluster import apply, schemaless_crd
 
 ONLY_WEB = {"allow-callers": "/ns/mesh/sa/web"}
 TARGETS = [("get", "http://api/"), ("grpc", "api:9000")]
@@ -30,26 +30,7 @@ REDIS = {
     "securityContext": {},
     "readinessProbe": {"tcpSocket": {"port": 6379}, **PROBE},
 }
-# Schemaless, so tests spell out the fields that the Gateway API's own CRD would default.
-HTTP_ROUTE_CRD = {
-    "apiVersion": "apiextensions.k8s.io/v1",
-    "kind": "CustomResourceDefinition",
-    "metadata": {"name": "httproutes.gateway.networking.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved, for tests"}},
-    "spec": {
-        "group": "gateway.networking.k8s.io",
-        "scope": "Namespaced",
-        "names": {"plural": "httproutes", "kind": "HTTPRoute"},
-        "versions": [
-            {
-                "name": "v1",
-                "served": True,
-                "storage": True,
-                "subresources": {"status": {}},
-                "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
-            }
-        ],
-    },
-}
+HTTP_ROUTE_CRD = schemaless_crd("gateway.networking.k8s.io", "HTTPRoute")
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -37,7 +37,7 @@ build_released_game() {
 docker image inspect python:3.14-slim-trixie > /dev/null 2>&1 || import_bases
 for name in "${@:2}"; do
   case $name in
-    full) build registry.example/pilotfish:local "${AGENT_OPTIONS[@]}" . ;;
+    full) build registry.example/pilotfish:local "${AGENT_OPTIONS[@]}" . ;& # the chart needs both
     slim) build registry.example/pilotfish:local-slim "${AGENT_OPTIONS[@]}" --target slim . ;;
     game) build registry.example/roleplay:local --file examples/roleplay/Dockerfile . ;;
     release-*) build_release "${name#release-}" ;;

@@ -124,11 +124,11 @@ def test_probes_of_an_intercepted_port_reach_the_application(port: Any) -> None:
 
 def test_requests_and_limits_fit_the_cache() -> None:
     assert agent_of(injected(pod()))["resources"] == {
-        "requests": {"cpu": "50m", "memory": "128Mi"},
+        "requests": {"cpu": "50m", "memory": "64Mi"},
         "limits": {"cpu": "1", "memory": "256Mi"},
     }
     larger = agent_of(injected(pod({"cache-size": "512MiB", "cpu-request": "200m", "memory-limit": "2Gi"})))
-    assert larger["resources"] == {"requests": {"cpu": "200m", "memory": "576Mi"}, "limits": {"cpu": "1", "memory": "2Gi"}}
+    assert larger["resources"] == {"requests": {"cpu": "200m", "memory": "560Mi"}, "limits": {"cpu": "1", "memory": "2Gi"}}
     assert {"name": "PILOTFISH_CACHE_SIZE", "value": str(512 * 1024 * 1024)} in larger["env"]
     assert agent_of(injected(pod({"cpu-request": "1500m"})))["resources"]["limits"]["cpu"] == "1500m"
 
@@ -140,7 +140,7 @@ def test_guaranteed_qos_is_kept_and_pod_resources_grow() -> None:
     assert is_guaranteed([*redirected["initContainers"], *redirected["containers"]])
     whole = {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"cpu": "1"}}
     spec = injected(pod(resources=whole), InjectorConfig(kubernetes="1.37"))
-    assert spec["resources"] == {"requests": {"cpu": "550m", "memory": str(1152 * 1024 * 1024)}, "limits": {"cpu": "2"}}
+    assert spec["resources"] == {"requests": {"cpu": "550m", "memory": str(1088 * 1024 * 1024)}, "limits": {"cpu": "2"}}
 
 
 @pytest.mark.parametrize(
