@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator, Mapping
 from time import time
+from typing import Final
 
 from agent.cli.kubectl import Kubectl, KubectlError
 from agent.cli.kubernetes_check import other_meshes
 from agent.cli.kubernetes_check.control_plane import check_authority, check_injection, check_serving_certificates, check_workloads
 from agent.cli.kubernetes_check.denials import check_denials
 from agent.cli.kubernetes_check.discovery import build_catalog, check_routes, check_service_annotations
-from agent.cli.kubernetes_check.objects import ClusterFinding, Pods, annotations_of, error, labels_of, not_checked
+from agent.cli.kubernetes_check.objects import ClusterFinding, Object, Pods, annotations_of, error, labels_of, not_checked
 from agent.cli.kubernetes_check.pods import (
     check_namespaces,
     check_opt_outs,
@@ -21,6 +22,8 @@ from agent.cli.kubernetes_check.release import Release, find_webhooks, load_rele
 from agent.cli.kubernetes_check.scrapes import check_scrapes, find_monitors, find_scrapers
 from agent.cli.kubernetes_check.workloads import check_misplaced, check_templates
 from agent.fleet.injector.policy import Namespace
+
+_EVERYWHERE: Final = "--all-namespaces"
 
 
 def check_cluster(kubectl: Kubectl, namespace: str | None) -> list[ClusterFinding]:
@@ -38,9 +41,9 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
         yield error("control-plane", "", "the cluster has no Pilotfish injector", "Install the chart, or choose another --context.")
         return
     namespaces = _namespaces(kubectl, only)
-    scope = "--all-namespaces" if only is None else f"--namespace={only}"
+    scope = _EVERYWHERE if only is None else f"--namespace={only}"
     pods, services = Pods(kubectl.items("pods", scope)), kubectl.items("services", scope)
-    workloads = kubectl.items("deployments,statefulsets,daemonsets,cronjobs", scope)
+    releases: list[Release] = []
     with_mtls: set[str] = set()
     reported: set[str] = set()
     for webhook in webhooks:
@@ -55,18 +58,35 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
         found = list(_check_release(kubectl, release, namespaces, pods))
         reported.update(one.object for one in found if one.grave and one.check in ("no-agent", "outdated"))
         yield from found
-        yield from check_templates(release, namespaces, workloads)
+        releases.append(release)
     yield from check_opt_outs(pods, with_mtls, reported)
     yield from check_services(services, pods, with_mtls, reported)
+    yield from _check_declarations(kubectl, releases, namespaces, services, pods, scope)
+    if any(pod.mtls != "disabled" for pod in pods.all):
+        try:
+            yield from check_scrapes(find_monitors(kubectl), find_scrapers(kubectl), services, pods)
+        except KubectlError as failure:
+            yield not_checked("Prometheus monitors", failure)
+        yield from check_denials(kubectl, pods)
+
+
+def _check_declarations(
+    kubectl: Kubectl, releases: list[Release], namespaces: Mapping[str, Namespace], services: list[Object], pods: Pods, scope: str
+) -> Iterator[ClusterFinding]:
+    """Annotations, routes and pod templates, and what is left of other meshes."""
+    workloads = kubectl.items("deployments,statefulsets,daemonsets", scope)
     try:
-        routes = kubectl.custom_items("gateway.networking.k8s.io", ("httproutes", "grpcroutes"), scope)
+        workloads += kubectl.items("cronjobs", scope)
         others = kubectl.items("jobs,serviceaccounts,ingresses", scope)
+        routes = kubectl.custom_items("gateway.networking.k8s.io", ("httproutes", "grpcroutes"), scope)
         # A route's parent and backends may be in other namespaces.
-        catalog = build_catalog(kubectl.items("services", "--all-namespaces") if routes and only else services, routes)
+        catalog = build_catalog(kubectl.items("services", _EVERYWHERE) if routes and scope != _EVERYWHERE else services, routes)
     except KubectlError as failure:
         yield not_checked("routes and other annotated objects", failure)
         routes, others, catalog = [], [], build_catalog(services, [])
     labelled = {name: namespace for name, namespace in namespaces.items() if namespace.is_labelled}
+    for release in releases:
+        yield from check_templates(release, namespaces, workloads)
     yield from check_service_annotations(catalog, services, pods, workloads)
     yield from check_routes(catalog, routes, pods, labelled)
     yield from check_misplaced([*workloads, *routes, *others])
@@ -76,12 +96,6 @@ def _findings(kubectl: Kubectl, only: str | None) -> Iterator[ClusterFinding]:
         yield from other_meshes.check_resources(kubectl, scope, labelled)
     except KubectlError as failure:
         yield not_checked("the resources of other meshes", failure)
-    if any(pod.mtls != "disabled" for pod in pods.all):
-        try:
-            yield from check_scrapes(find_monitors(kubectl), find_scrapers(kubectl), services, pods)
-        except KubectlError as failure:
-            yield not_checked("Prometheus monitors", failure)
-        yield from check_denials(kubectl, pods)
 
 
 def _namespaces(kubectl: Kubectl, only: str | None) -> dict[str, Namespace]:

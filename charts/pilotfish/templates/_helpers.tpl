@@ -202,6 +202,7 @@ livenessProbe:
 {{- define "pilotfish.sidecarImage" -}}
 {{- $agent := .Values.injector.agentConfig | default dict -}}
 {{- $routesSql := or $agent.database (and (.Values.database).config (not (.Values.database).shared)) -}}
-{{- $needsExtras := or $routesSql ($agent.documents).data ($agent.documents).postgres ($agent.chat).qdrant -}}
+{{- $auditUrl := ((.Values.access).audit).url | default (($agent.access).audit).url | default "http" -}}
+{{- $needsExtras := or $routesSql (not (hasPrefix "http" $auditUrl)) ($agent.documents).data ($agent.documents).postgres ($agent.chat).qdrant -}}
 {{- .Values.image.sidecar | default (print (include "pilotfish.image" .) (empty (or .Values.image.digest $needsExtras) | ternary "-slim" "")) -}}
 {{- end }}

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 import msgspec
@@ -53,6 +53,7 @@ class AcceptedAnnotations:
         return text if accepted == _decode(text) else msgspec.json.encode(accepted, order="sorted").decode()
 
 
+@lru_cache(maxsize=1)  # the API server lists a namespace's Services together
 def _decode(text: str) -> Accepted:
     with suppress(msgspec.MsgspecError):
         return msgspec.json.decode(text, type=Accepted)

@@ -67,13 +67,7 @@ class Catalog:
         """`recorded` holds the annotations that were accepted before this process saw the Service, or is None if they are unknown."""
         self.services.update(old, new)
         before = self.declared.newest(old.key) if old is not None else None
-        if before is not None and new is not None and before.metadata.uid == new.metadata.uid and not before.are_shards_unknown:
-            recorded = before.accepted
-        try:
-            declared = declared_by(new, recorded) if new is not None else None
-        except ValueError:  # another release, or a person, has written the record
-            declared = declared_by(new, None) if new is not None else None
-        self.declared.update(before, declared)
+        self.declared.update(before, _next_declared(new, before, recorded) if new is not None else None)
 
     def problems(self, service: Service) -> list[str]:
         """The mistakes in a Service's annotations."""
@@ -246,6 +240,15 @@ class Catalog:
         if pod is None or port in _PLAINTEXT_PORTS or _is_excluded(pod, port):
             return ""
         return f"/ns/{pod.metadata.namespace}/sa/{pod.spec.service_account_name}"
+
+
+def _next_declared(service: Service, before: Declared | None, recorded: Mapping[str, str] | None) -> Declared:
+    if before is not None and before.metadata.uid == service.metadata.uid:
+        return declared_by(service, before.accepted, were_shards_unknown=before.are_shards_unknown)
+    try:
+        return declared_by(service, recorded)
+    except ValueError:  # another release, or a person, has written the record
+        return declared_by(service, None)
 
 
 def _service_terms(service: Service) -> list[Term]:

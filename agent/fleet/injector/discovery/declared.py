@@ -58,7 +58,7 @@ class _Part(NamedTuple):
     check: Callable[[Service, Mapping[str, str]], object]
 
 
-def declared_by(service: Service, before: Mapping[str, str] | None) -> Declared:
+def declared_by(service: Service, before: Mapping[str, str] | None, *, were_shards_unknown: bool = False) -> Declared:
     """`before` holds the annotations that were last accepted, or is None if the Service may have had some that are unknown."""
     annotations = {name: text.strip() for name, text in service.metadata.annotations.items() if name.startswith(PREFIX) and text.strip()}
     unknown = sorted(annotations.keys() - SERVICE_ANNOTATIONS)
@@ -88,7 +88,7 @@ def declared_by(service: Service, before: Mapping[str, str] | None) -> Declared:
         policy=traffic_policy(accepted),
         is_discoverable=_is_discoverable(service, accepted),
         shards=_shards(service, accepted),
-        are_shards_unknown=before is None and _SHARDS in rejected and any("shard" in name for name in annotations),
+        are_shards_unknown=(before is None or were_shards_unknown) and _SHARDS in rejected and any("shard" in name for name in annotations),
         canary=canary,
         declaration=Declaration(
             revision=int(version) if version.isdecimal() else 0,

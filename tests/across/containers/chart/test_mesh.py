@@ -111,7 +111,7 @@ def test_annotation_turns_on_caching(web):
     assert distinct_responses() == 5
     kubectl("-n mesh annotate service cached pilotfish.io/cache=true")
     wait(lambda: distinct_responses() == 1, "cache hits")
-    kubectl("-n mesh annotate service cached pilotfish.io/timeout=soon")
+    kubectl("-n mesh annotate service cached pilotfish.io/canary=missing")
     wait(lambda: "InvalidAnnotation" in kubectl("-n mesh describe service cached"), "the Event")
 
 

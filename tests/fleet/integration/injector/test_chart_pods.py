@@ -106,3 +106,19 @@ def test_objectives_reach_the_coordinator_as_numbers(share):
     [text] = [one["data"]["coordinator.yaml"] for one in objects if "coordinator.yaml" in one.get("data", {})]
     objective = yaml.safe_load(text)["coordinator"]["objectives"]["chat"]
     assert objective == {"availability": 99.99, "latency": "1s", "latency_percentile": 99.99}
+
+
+@pytest.mark.parametrize(
+    ("values", "suffix"),
+    [
+        ({}, ":1-slim"),
+        ({"image": {"sidecar": "mirror/own:2"}}, "/own:2"),
+        ({"image": {"digest": "sha256:" + "a" * 64}}, "a" * 64),
+        ({"injector": {"agentConfig": {"documents": {"data": "/var/lib/pilotfish/documents"}}}}, ":1"),
+        ({"access": {"audit": {"url": "kafka://kafka:9092/audit"}}}, ":1"),
+    ],
+)
+def test_sidecars_get_the_slim_image_unless_they_need_the_full_one(values, suffix):
+    objects = rendered({**values, "image": {"tag": "1", **values.get("image", {})}})
+    (files,) = (one["data"] for one in objects if one["kind"] == "ConfigMap" and one["metadata"]["name"] == "pilotfish-injector")
+    assert yaml.safe_load(files["injector.yaml"])["injector"]["image"].endswith(suffix)
