@@ -141,7 +141,7 @@ def test_a_plaintext_caller_is_named_and_remembered_through_a_rolling_update(she
 
     code, output = pilotfish("callers --namespace shop --strict --interval 0s")
     assert code == 1 and "from pod office/legacy-" in output, output
-    run("kubectl --namespace office delete deployment legacy --cascade foreground")
+    run("kubectl --namespace office delete deployment legacy --cascade=foreground")
     before = verdict()["observed_s"]
     run("kubectl --namespace shop rollout restart deployment/orders")
     await_rollouts("shop")
