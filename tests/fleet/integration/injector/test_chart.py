@@ -617,7 +617,7 @@ def test_an_empty_document_store_waits_for_every_other() -> None:
 def test_the_injector_gets_the_allowed_images() -> None:
     objects = rendered({"injector": {"allowedImages": ["registry.example/shop/*"]}})
     files = next(one["data"] for one in objects if one["kind"] == "ConfigMap")
-    assert parse(files["injector.yaml"], {}).injector.allowed_images == ("registry.example/shop/*",)
+    assert parse(files["injector.yaml"], {}).injector.allowed_images == ("registry.example/shop/*", f"pilotfish:{__version__}")
 
 
 def test_the_node_plugin_has_no_credentials_and_becomes_the_default() -> None:

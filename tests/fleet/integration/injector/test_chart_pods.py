@@ -38,7 +38,7 @@ def test_shared_values_reach_every_pod():
         assert EXTRAS["extraVolumes"][0] in spec["volumes"]
         assert spec.get("hostNetwork", False) == (name in ("mesh-injector", "mesh-node"))
         for container in spec["containers"]:
-            assert container["image"] == "pilotfish:20270101"
+            assert container["image"] == ("pilotfish:20270101-slim" if name == "mesh-node" else "pilotfish:20270101")
             assert EXTRAS["extraEnv"][0] in container["env"]
             assert EXTRAS["extraVolumeMounts"][0] in container["volumeMounts"]
         if kind != "DaemonSet":
