@@ -13,7 +13,7 @@ _LARGE_BYTES: Final = 2 * MIB
 _SQL_BYTES_MAX: Final = 8 * MIB
 _SQL_COST: Final = 8
 """Bytes of the budget for each byte of SQL text, which is also held as values and as its rewrites."""
-_VALUE_COST: Final = 2
+_VALUE_COST: Final = 4
 _SQL_MESSAGES: Final = (b"Q", b"P")
 _RESERVATION_S: Final = 1.0
 """After this long, a message holds only the bytes that have arrived, so that a slow sender keeps no others waiting."""
@@ -43,9 +43,9 @@ async def _wait_for_room(kind: bytes, size: int, wait_s: float) -> Claim:
     budget = shared_budget()
     if kind in _SQL_MESSAGES and size > _SQL_BYTES_MAX:
         raise SqlError(LIMIT_EXCEEDED, "the SQL text exceeds 8 MiB", "Send fewer rows at a time, or use COPY.")
-    bytes_max = min(MESSAGE_BYTES_MAX, budget.bytes_max)
+    bytes_max = min(MESSAGE_BYTES_MAX, budget.bytes_max // 2)
     if size > bytes_max:
-        hint = "Send less at a time. The limit is an eighth of the router's memory limit, from 32 to 64 MiB."
+        hint = "Send less at a time. The limit is a sixteenth of the router's memory limit, from 16 to 64 MiB."
         raise SqlError(LIMIT_EXCEEDED, f"the statement's parameters exceed {bytes_max // MIB} MiB", hint)
     cost = size * (_SQL_COST if kind in _SQL_MESSAGES else _VALUE_COST)
     try:

@@ -74,6 +74,10 @@ class ChatFeature(Feature):
         server = ModelServer(partial(ClientConnection, egress), config.upstream, "embeddings")
         return Embedder(config, server, self.agent.log)
 
+    def tick(self, now: float) -> None:
+        if self._owner is not None:
+            self._owner.searches.follow_pressure(self.agent.memory.high)
+
     def collect(self, families: Families) -> None:
         if self._owner is not None:
             ADMISSION.collect(families, self._owner.admission)

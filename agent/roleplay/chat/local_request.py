@@ -88,7 +88,7 @@ class LocalRequest:
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
             if self._error is not None:
-                raise self._error
+                raise self._take_error()
             self._changed.clear()
             received_bytes = self._received_bytes
             try:
@@ -97,6 +97,12 @@ class LocalRequest:
             except TimeoutError:
                 if self._received_bytes == received_bytes:
                     raise
+
+    def _take_error(self) -> Exception:
+        """A raised error must not stay here: its traceback holds the callers' frames, which hold this request."""
+        assert self._error is not None
+        error, self._error = self._error, ResponseError(str(self._error))
+        return error
 
     # -- called by the server
 

@@ -50,7 +50,7 @@ class ChatOwner:
         migration = Migration(store, scanner)
         self.admission = Admission()
         is_overloaded = self.admission.is_overloaded
-        searches = Searches(requests, scanner, embedder, self.admission)
+        searches = self.searches = Searches(requests, scanner, embedder, self.admission)
         background_work = migration.run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder

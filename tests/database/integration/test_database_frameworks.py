@@ -66,7 +66,7 @@ def test_bulk_statements_that_the_router_rewrites(db):
 
 def test_a_message_over_the_limit_fails_its_statement_and_not_the_connection(db):
     assert db.execute("SELECT length(%s::text)", ("x" * 5_000_000,)).fetchone() == (5_000_000,)
-    with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="parameters exceed 32 MiB"):
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="parameters exceed 16 MiB"):
         db.execute("SELECT length(%s::text)", ("x" * 70_000_000,))
     with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="text exceeds 8 MiB"):
         db.execute(f"SELECT '{'x' * 9_000_000}'")

@@ -4,6 +4,7 @@ import asyncio
 import secrets
 import time
 import traceback
+import weakref
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -113,10 +114,12 @@ class CompletionsApi:
         server.mount_through(API, self._start)
 
     def _start(self, endpoint: Endpoint[str], call: Call) -> None:
-        task = self.tasks.start(self._respond(endpoint, call))
+        # A cancelled task keeps its traceback, and with it the call.
+        weak_task = weakref.ref(self.tasks.start(self._respond(endpoint, call)))
 
         def cancel() -> None:
-            task.cancel()
+            if (task := weak_task()) is not None:
+                task.cancel()
 
         call.on_gone = cancel
 

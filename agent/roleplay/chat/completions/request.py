@@ -1,6 +1,5 @@
 """Reads a chat completions request. Whatever the endpoint does not change stays raw, so the model receives it as it was sent."""
 
-import re
 from itertools import dropwhile
 from operator import itemgetter
 from typing import Annotated, Any, Final, NamedTuple
@@ -8,7 +7,7 @@ from typing import Annotated, Any, Final, NamedTuple
 from msgspec import Meta, MsgspecError, Raw, Struct
 from msgspec.json import decode
 
-from agent.core.json_depth import check_body_depth
+from agent.core import json_depth
 from agent.roleplay.chat.conversations.payloads import check_messages
 from agent.roleplay.chat.personas.context_model import TRANSCRIPT_MESSAGES_MAX
 from agent.roleplay.chat.transcripts.messages import ASSISTANT, USER
@@ -21,8 +20,6 @@ VALUES_MAX: Final = 400_000
 FEW_VALUES: Final = 5000
 VALUE_BYTES: Final = 50
 """What a decoded value counts in the byte budget, which allows for four times as much. Its JSON may take only two bytes."""
-_VALUE_START: Final = re.compile(rb"""(?:[^"\[{,]++|"(?:[^"\\]++|\\.)*+")*+[\[{,]""", re.DOTALL)
-"""Up to the next bracket or comma outside strings."""
 
 
 class _Known(Struct):
@@ -74,11 +71,8 @@ def count_values(body: bytes) -> int:
     """
     if sum(map(body.count, b"[{,")) <= min(max(len(body) // VALUE_BYTES, FEW_VALUES), VALUES_MAX):
         return 0
-    count = position = 0
-    while found := _VALUE_START.match(body, position):
-        count, position = count + 1, found.end()
-        if count > VALUES_MAX:
-            raise ApiError(413, "too_large", f"body: expected at most {VALUES_MAX} JSON values", NO)
+    if (count := json_depth.count_values(body, VALUES_MAX)) > VALUES_MAX:
+        raise ApiError(413, "too_large", f"body: expected at most {VALUES_MAX} JSON values", NO)
     return count
 
 
@@ -87,7 +81,7 @@ def parse_request(body: bytes) -> CompletionRequest:
     if b"\\ud" in body or b"\\uD" in body:
         body = well_formed(body)
     try:
-        check_body_depth(body)
+        json_depth.check_body_depth(body)
         known = decode(body, type=_Known)
         fields = decode(body, type=dict[str, Raw])
     except (MsgspecError, ValueError, RecursionError) as error:

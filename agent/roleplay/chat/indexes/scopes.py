@@ -89,6 +89,10 @@ class ActiveScopes[T]:
         kept = self._kept[scope]
         self._kept[scope] = _Kept(value, size + ENTRY_BYTES, kept.used_at)
         self.size += self._kept[scope].size - kept.size
+        self.limit_to(self.capacity)
+
+    def limit_to(self, capacity: int) -> None:
+        self.capacity = capacity
         while self.size > self.capacity and len(self._kept) > 1:
             self.drop(next(iter(self._kept)))
 

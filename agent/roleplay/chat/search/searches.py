@@ -3,6 +3,7 @@
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from agent.core.table_budget import PRESSURE_SHARE
 from agent.documents.interface.scans import Scanner
 from agent.roleplay.chat.admission import Admission
 from agent.roleplay.chat.embeddings.vector_cache import VectorCache
@@ -32,10 +33,15 @@ class Searches:
         capacity = requests.config.search_cache
         self._embedder = embedder
         self.cache = ScopeCache(requests.service, scanner, capacity if embedder is None else 2 * capacity)
+        self._bytes_max = self.cache.scopes.capacity
         self.vectors = VectorCache(self.cache, capacity)
         self.chats = MessageCache(self.cache, int(capacity * USER_MESSAGES_SHARE))
         self.messages = MessageSearch(requests.service, scanner, self.vectors, self.chats)
         self.words = WordCache(self.cache, self.messages, capacity, admission or Admission())
+
+    def follow_pressure(self, is_high: bool) -> None:
+        """The cache gives way as the agent's tables do."""
+        self.cache.scopes.limit_to(int(self._bytes_max * PRESSURE_SHARE) if is_high else self._bytes_max)
 
     async def meaning_of(self, texts: list[str]) -> Meaning | None:
         return None if self._embedder is None else await self._embedder.meaning_of(texts)

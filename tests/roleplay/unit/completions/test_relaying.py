@@ -1,12 +1,15 @@
 """The client gets the model's response unchanged, and the store gets its reply however it ends."""
 
 import asyncio
+import gc
 import json
+from contextlib import suppress
 
 import pytest
 
 from agent.roleplay.chat.completions import relay
 from agent.roleplay.chat.completions.model_output import ModelOutput
+from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.turns.model import OpenReply
 from agent.runtime.api.errors import ApiError
@@ -185,6 +188,26 @@ async def test_a_client_that_leaves_ends_the_model_call():
         await asyncio.sleep(1)
     await asyncio.sleep(1)
     assert endpoint.model.transport.is_closing() and endpoint.reply == ("a", "interrupted")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [stream(delta("a"), DONE), stream(delta("a"), 9, DONE), [9], stream(delta("a"))[:-1], [b"HTTP/1.1 200"], response(500, b"")],
+    ids=["complete", "stopped", "stopped before the head", "broken", "broken head", "refused"],
+)
+@in_virtual_time
+async def test_no_ending_leaves_the_turn_in_a_reference_cycle(steps):
+    endpoint = answering(steps)
+    gc.collect()
+    gc.disable()
+    try:
+        earlier = sum(type(one) is Turn for one in gc.get_objects())
+        with suppress(TimeoutError, ResponseError):
+            await asyncio.wait_for(endpoint.send(), 1)
+        await asyncio.sleep(60)
+        assert sum(type(one) is Turn for one in gc.get_objects()) == earlier
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("model_s", [0.5, 40])

@@ -401,3 +401,17 @@ async def test_only_a_little_text_of_messages_joins_the_index_straight_from_its_
     corpus = await cache.corpus(ANN, [])
     assert segments.called is reads
     assert [corpus.hit(number, 0).entry for number in range(len(corpus.messages))] == ([] if reads else [first.id, second.id])
+
+
+@in_virtual_time
+async def test_the_cache_gives_way_under_memory_pressure(tmp_path):
+    async with simulated_owner(tmp_path, search_cache=10**6) as owner:
+        scopes = owner.searches.cache.scopes
+        for user in range(8):
+            scope = ANN._replace(name=f"user-{user}/")
+            scopes.resize(scope, scopes.use(scope, dict), 100_000)
+        full_bytes = scopes.size
+        owner.searches.follow_pressure(is_high=True)
+        assert scopes.size == full_bytes // 4
+        owner.searches.follow_pressure(is_high=False)
+        assert scopes.capacity == 10**6
