@@ -93,17 +93,20 @@ def test_setval_repeats_no_id_and_still_moves_forward(db):
     assert all(9_000_000 < one < 9_001_000 for (one,) in ids)
 
 
-def test_an_open_analyze_blocks_no_read(router, db):
+def test_an_open_analyze_blocks_no_read(database, router, db):
     with router.connect(autocommit=False) as migration:
         migration.execute("SET LOCAL lock_timeout = '30s'; ANALYZE")
         assert db.execute("SELECT count(*) FROM scores").fetchone() == (0,)
+        with psycopg.connect(database.section["shards"]["b"]) as part:
+            part.execute("SELECT pilotfish.change_commit_mark()")
+            assert database.direct("b", "SELECT pilotfish.commit_mark()") == [(None,)]
 
 
 @pytest.mark.slow
 def test_shards_of_the_last_revision_are_served_and_then_migrated(server, tmp_path):
     database = ShardedDatabase(tmp_path, {"a": server, "b": server}, tables=TABLES).init(SCHEMA)
     for shard in "ab":
-        database.direct(shard, "DROP VIEW pilotfish.committing; CREATE TABLE pilotfish.committing ()")
+        database.direct(shard, "DROP FUNCTION pilotfish.generates_widened_ids")
         database.direct(shard, "UPDATE pilotfish.map SET document = jsonb_set(document::jsonb, '{schema,revision}', '4')::text")
     with database.router(
         {"control": {"coordinators": [f"127.0.0.1:{free_port()}"], "security": {"plaintext": True}}}
@@ -112,6 +115,6 @@ def test_shards_of_the_last_revision_are_served_and_then_migrated(server, tmp_pa
         assert database.shard_map().schema.revision == 4
         with database.router():
             wait_until(lambda: database.shard_map().schema.revision == REVISION, "the migration")
-        assert database.direct("b", "SELECT relkind::text FROM pg_class WHERE oid = 'pilotfish.committing'::regclass") == [("v",)]
+        assert database.direct("b", "SELECT pilotfish.generates_widened_ids('scores_id_seq')") == [(True,)]
         without_supervisor.query("INSERT INTO scores (user_id) SELECT generate_series(0, 9)")
         assert without_supervisor.query("SELECT count(*) FROM scores") == [(20,)]

@@ -39,17 +39,9 @@ CREATE OR REPLACE FUNCTION pilotfish.forget(finished json) RETURNS json LANGUAGE
         WHERE pg_has_role(session_user, current_user, 'USAGE') OR pg_has_role(session_user, login, 'USAGE') LIMIT 50000) own;
 $$;
 
--- The commit mark, which agent/database/snapshot.py explains. Each part of a two-phase commit locks the view until it has finished,
+-- The commit mark, which agent/database/snapshot.py explains. Each part of a two-phase commit locks the table until it has finished,
 -- and then sets the sequence, which others see at once.
--- It is not a table, because ANALYZE and VACUUM lock every table in a mode that would look like such a part. Up to revision 4 it was one.
-DO $$ BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_class WHERE oid = pg_catalog.to_regclass('pilotfish.committing') AND relkind = 'r') THEN
-        DROP TABLE pilotfish.committing;
-    END IF;
-    IF pg_catalog.to_regclass('pilotfish.committing') IS NULL THEN
-        CREATE VIEW pilotfish.committing AS SELECT;
-    END IF;
-END $$;
+CREATE TABLE IF NOT EXISTS pilotfish.committing ();
 CREATE UNLOGGED SEQUENCE IF NOT EXISTS pilotfish.last_part;
 
 CREATE OR REPLACE FUNCTION pilotfish.change_commit_mark() RETURNS void LANGUAGE plpgsql AS $$
@@ -65,7 +57,11 @@ BEGIN
     RAISE no_data_found;  -- releases the lock
 EXCEPTION
     WHEN no_data_found THEN
-    WHEN lock_not_available THEN mark := NULL;
+    WHEN lock_not_available THEN  -- ANALYZE and VACUUM lock the table too, in another mode
+        IF EXISTS (SELECT FROM pg_locks WHERE (relation, mode) = ('pilotfish.committing'::regclass::oid, 'RowExclusiveLock')
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database())) THEN
+            mark := NULL;
+        END IF;
 END $$;
 
 -- A write's first or second barrier, which agent/database/cross_shard.py explains. False if the router has dismissed the write.
