@@ -118,6 +118,8 @@ def test_a_route_applies_to_its_service_and_not_to_its_pods_or_other_services(cl
     cluster.route("front", {"filters": [MARK]})
     wait_until(lambda: "X-Routed" in agent.request("front").headers, "the route")
     assert "X-Routed" not in agent.request("a").headers
+    assert "X-Routed" in agent.request("front", headers={"Host": f"a:{cluster.port}"}).headers
+    assert "X-Routed" not in agent.request("a", headers={"Host": f"front:{cluster.port}"}).headers
     assert "X-Routed" not in httpx.get(f"http://127.0.0.1:{cluster.ports['a']}/", proxy=agent.url, timeout=60).headers
 
 
