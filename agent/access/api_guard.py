@@ -24,6 +24,7 @@ from agent.runtime.api.declaration import Endpoint, operation_of
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.guard import peer_of
 from agent.runtime.api.plan import NUMBER_MAX
+from agent.runtime.api.user_key import authorization_of
 
 COORDINATOR: Final = "\0coordinator"
 """Owns the local coordinator's leases. The NUL keeps it apart from token names."""
@@ -116,7 +117,9 @@ class ApiGuard(SystemGuard):
         return COORDINATOR if self._is_coordinator(call) else self._identify(call).name
 
     def _identify(self, call: Call) -> Caller:
-        header = call.plan.sender.head.get(b"authorization")
+        head, endpoint = call.plan.sender.head, call.plan.route.endpoint
+        is_chat_client = endpoint is not None and endpoint.accepts_api_keys
+        header = authorization_of(head) if is_chat_client else head.get(b"authorization")
         authorization = None if header is None else header.decode(errors="surrogateescape")
         return self._policy().identify(authorization, cast(ApiConnection, call.connection).transport)
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 DENIALS_PER_S_MAX: Final = 50
 """For each caller, and for all browsers together. Further denials are only counted, so that a flood cannot displace other records."""
-_COMPLETE: Final = "POST /v1/chat/completions"
+_TURNS: Final = ("POST /v1/chat/completions", "POST /v1/responses", "POST /v1/messages")
 _JOIN_ROOM: Final = "GET /v1/rooms/{name}"
 _BROWSER: Final = "user token"
 POLL_S: Final = 0.02
@@ -140,7 +140,7 @@ class AuditLog:
         call = followed.call
         status = int(call.output[9:12]) if call.output else None
         target = target_of(call)
-        if call.plan.route.label == _COMPLETE:
+        if call.plan.route.label in _TURNS:
             self._name_chatting_user(target, followed.caller)
         record = _record("allowed", followed.caller, followed.peer, call.plan.route.label, target, status)
         if followed.is_logged:

@@ -20,6 +20,7 @@ from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.members import OnResponse, member_identity
 from agent.documents.replication.network import Broadcast
+from agent.documents.stored_names import REFUSED_MESSAGES
 from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.framework.config import Settings
 from agent.roleplay.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
@@ -145,7 +146,7 @@ def equivalent(need: RequiredGrant) -> RequiredGrant | None:
     if collection == SCENES:
         scene = name.rpartition("/@")[0]
         return RequiredGrant("state", need.operation, prefix_of(scene.encode()))
-    if collection in (characters.SHARED, characters.PRIVATE):
+    if collection in (characters.SHARED, characters.PRIVATE, REFUSED_MESSAGES):
         persona = name if collection == characters.SHARED else name.partition("/")[2]
         return on_document(need.operation, PERSONAS, f"{persona}/")
     if collection == PERSONAS and (own := _OWN_CHARACTER.match(name)):

@@ -13,7 +13,8 @@ from agent.runtime.api.user_key import key_in, user_in_key
 
 PARAMETERS: Final = ("prefix", "start", "end", "scope", "conversation", "id", "user", "subject", "player")
 BYTES_MAX: Final = 512
-_NAMES_IN_BODY: Final = frozenset({"personas", "scenes", "chat", "memory", "user-tokens", "room-tokens"})
+_TURNS: Final = frozenset({"chat", "responses", "messages"})
+_NAMES_IN_BODY: Final = _TURNS | {"personas", "scenes", "memory", "user-tokens", "room-tokens"}
 """The resources whose bodies have the API's own fields. Other bodies are the application's values."""
 _NAMED_FOR_USERS: Final = frozenset({"users", "subjects", "api-keys", "rooms", "room-content", "room-versions", "room-participants"})
 
@@ -29,6 +30,8 @@ class _Names(Struct):
     player: Any = None
     safety_identifier: Any = None
     """A completion's newer name for `user`."""
+    metadata: Any = None
+    """Anthropic's format has the user here."""
 
 
 _decode_names = Decoder(_Names).decode
@@ -42,14 +45,17 @@ def _first_segment(name: str) -> str:
     return name.partition("/")[0]
 
 
-def _names_in(body: bytes) -> dict[str, str]:
+def _names_in(body: bytes, resource: str) -> dict[str, str]:
     try:
         names = _decode_names(body)
     except MsgspecError, ValueError, RecursionError:
         return {}
     found = {field: value[:BYTES_MAX] for field, value in asdict(names).items() if value and isinstance(value, str)}
+    found.pop("metadata", None)
     if user := found.pop("safety_identifier", ""):
         found.setdefault("user", user)
+    if resource == "messages" and isinstance(names.metadata, dict) and isinstance(names.metadata.get("user_id"), str):
+        found["user"] = names.metadata["user_id"][:BYTES_MAX]
     return found
 
 
@@ -89,7 +95,7 @@ def _with_owner(target: dict[str, str], owner: str) -> dict[str, str]:
 
 def _user_in_headers(call: Call) -> bytes | None:
     head = call.plan.sender.head
-    return head.get(b"pilotfish-user") or head.get(b"x-openwebui-user-id") or user_in_key(key_in(head.get(b"authorization")))
+    return head.get(b"pilotfish-user") or head.get(b"x-openwebui-user-id") or user_in_key(key_in(head))
 
 
 def target_of(call: Call) -> dict[str, str]:
@@ -101,9 +107,9 @@ def target_of(call: Call) -> dict[str, str]:
     parameters = {name: _text(value) for name, value in plan.parameters.items() if name in PARAMETERS}
     target |= parameters
     if endpoint is not None and _has_names_in_body(endpoint, resource):
-        target |= _names_in(call.body)
+        target |= _names_in(call.body, resource)
         target |= {name: value for name, value in parameters.items() if name in endpoint.query_names}  # the handler reads these
-    if resource == "chat" and (user := _user_in_headers(call)):
+    if resource in _TURNS and (user := _user_in_headers(call)):
         target["user"] = _text(unquote_to_bytes(user))
     return _with_owner(target, _owner_of(resource, target))
 

@@ -46,6 +46,8 @@ class RequestPrefix:
 
 REVOKED_API_KEYS: Final = "revoked-api-keys"
 """The agent's own collection. It takes the revocations of erased users too."""
+REFUSED_MESSAGES: Final = "refused-messages"
+"""The agent's own collection, with the IDs `USER/PERSONA`."""
 
 
 class InternalCollection:

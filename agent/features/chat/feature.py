@@ -1,6 +1,5 @@
 """Serves personas, conversations and live replies through the document store's routes."""
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from agent.features.api.spec import API
@@ -9,10 +8,16 @@ from agent.features.chat.spec import PIPELINE
 from agent.features.documents.spec import BROADCASTS, DOCUMENT_FORWARDER, DOCUMENT_REQUESTS, DOCUMENT_ROUTES, DOCUMENT_SCANNER
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
+from agent.proxy.downstream.connection import ClientConnection
+from agent.proxy.listener_context import EGRESS
+from agent.proxy.plugins.prompt_screen import PromptScreen
 from agent.roleplay.chat import endpoints
 from agent.roleplay.chat.characters import api as characters
 from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
 from agent.roleplay.chat.completions_config import CompletionsConfig
+from agent.roleplay.chat.model_server import ModelServer
+from agent.roleplay.chat.pipeline.moderation import Moderation
+from agent.roleplay.chat.pipeline.new_messages import NewMessages
 from agent.roleplay.chat.pipeline.routes import PromptRoutes
 from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.replies import token_batches
@@ -58,21 +63,30 @@ class ChatFeature(Feature):
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
-        prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog)), agent.settings.chat.time_zone)
+        moderation = self._moderation(config.upstream)
+        messages = NewMessages(moderation)
+        routes.fronts |= {"conversations.add_message": messages.add, "conversations.import_messages": messages.add_batch}
+        prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, moderation)), agent.settings.chat.time_zone)
         routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
+
+    def _model_server(self, upstream: str, path: str) -> ModelServer:
+        def accept() -> ClientConnection:
+            return ClientConnection(next(context for context in self.agent.listener_contexts if context.kind == EGRESS))
+
+        return ModelServer(accept, upstream, path)
+
+    def _moderation(self, upstream: str) -> Moderation:
+        """Without an upstream, the application calls its model itself, and plugins see a call to no service."""
+        server = self._model_server(upstream or "http://model.invalid/v1", "chat/completions")
+        return Moderation(PromptScreen(self.agent.path), server.head_for)
 
     def _embedder(self) -> Embedder | None:
         config = self.agent.settings.chat.embeddings
         if config is None:
             return None
-        from agent.proxy.downstream.connection import ClientConnection
-        from agent.proxy.listener_context import EGRESS
         from agent.roleplay.chat.embeddings.embedder import Embedder
-        from agent.roleplay.chat.model_server import ModelServer
 
-        egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)
-        server = ModelServer(partial(ClientConnection, egress), config.upstream, "embeddings")
-        return Embedder(config, server, self.agent.log)
+        return Embedder(config, self._model_server(config.upstream, "embeddings"), self.agent.log)
 
     def tick(self, now: float) -> None:
         if self._owner is not None:

@@ -28,6 +28,7 @@ from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Route
 from agent.runtime.api.router import ALL, ONE, Router
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
+from agent.runtime.api.user_key import authorization_of
 from agent.runtime.api.user_request import UserRequest, forbidden, quoted
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
@@ -320,7 +321,7 @@ class UserGateway:
         self._check_origin(head)
         if call.plan.method == "OPTIONS":
             call.reply(200, wire.JSON, b"{}", _PREFLIGHT)
-        elif head.get(b"authorization") is None:
+        elif authorization_of(head) is None:
             raise ApiError(404, "not_found", "this listener serves only rooms and the routes for user tokens", NO)
         else:
             error = forbidden("this route is not available to user tokens")
@@ -338,7 +339,7 @@ class UserGateway:
 
     def _authenticate(self, head: RequestHead) -> VerifiedToken:
         self._check_origin(head)
-        scheme, _, token = (head.get(b"authorization") or b"").partition(b" ")
+        scheme, _, token = (authorization_of(head) or b"").partition(b" ")
         if scheme.lower() != b"bearer":
             raise ApiError(401, "unauthenticated", "missing user token: send `Authorization: Bearer TOKEN`", NO)
         verified = self._verify(token.strip())

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from agent import __version__
+from agent.core.http.head import RequestHead, parse_request_head
 from agent.proxy.inference.core.text_events import TextParser
 from agent.roleplay.chat.local_request import LocalRequest
 
@@ -26,26 +27,30 @@ class ModelServer:
 
     @asynccontextmanager
     async def post(
-        self, model: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None = None
+        self, model: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None = None, admitted: list[str] | None = None
     ) -> AsyncIterator[LocalRequest]:
         """Send JSON, and yield the response. Raises ResponseError or TimeoutError.
 
-        The proxy counts a stream's tokens with the caller's `parser`.
+        The proxy counts a stream's tokens with the caller's `parser`, and shows plugins no text that is among the `admitted`.
 
         Ollama on loopback answers with an empty 403 unless the Host header is local. The request
         is then repeated with such a name, which the model's later requests have at once.
         """
         if model not in self._local_models:
-            async with self._request(self._host, body, headers, parser) as response:
+            async with self._request(self._host, body, headers, parser, admitted) as response:
                 if response.head.status != 403 or (await response.read()).strip():
                     yield response
                     return
-        async with self._request(self._local_host, body, headers, parser) as response:
+        async with self._request(self._local_host, body, headers, parser, admitted) as response:
             if response.head.status < 500 and response.head.status != 403:
                 self._local_models.add(model)
             yield response
 
-    def _request(self, host: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None) -> LocalRequest:
+    def head_for(self, user: str) -> RequestHead:
+        """Return what plugins see of a call for this user."""
+        return parse_request_head(self._head(self._host, b"", {"X-User-Id": quote(user, safe="@")}))
+
+    def _head(self, host: str, body: bytes, headers: Mapping[str, str]) -> bytes:
         fields = {
             "Host": host,
             "Content-Type": "application/json",
@@ -56,8 +61,13 @@ class ModelServer:
             **headers,
         }
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-        head = f"POST {self._target} HTTP/1.1\r\n{lines}\r\n"
+        return f"POST {self._target} HTTP/1.1\r\n{lines}\r\n".encode()
+
+    def _request(
+        self, host: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None, admitted: list[str] | None
+    ) -> LocalRequest:
         connection = self._accept()
         connection.is_internal = True
         connection.text_parser = parser
-        return LocalRequest(connection, head.encode() + body)
+        connection.admitted_texts = admitted
+        return LocalRequest(connection, self._head(host, body, headers) + body)

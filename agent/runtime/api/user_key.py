@@ -4,6 +4,8 @@ import base64
 import re
 from typing import Final
 
+from agent.core.http.head import RequestHead
+
 AUDIENCE: Final = "pilotfish-users"
 """Of user tokens."""
 MANAGER_USER: Final = "pilotfish:manager"
@@ -13,8 +15,14 @@ _JSON_SEGMENT: Final = re.compile(rb"(?:^|\.)(eyJ[\w-]*)")
 """A JSON Web Token's header or claims, in base64url. A token that was copied incompletely still has one."""
 
 
-def key_in(authorization: bytes | None) -> bytes:
-    return (authorization or b"").partition(b" ")[2].strip()
+def authorization_of(head: RequestHead) -> bytes | None:
+    """Anthropic's clients send their key as `X-Api-Key`, which counts as a bearer token."""
+    key = head.get(b"x-api-key")
+    return head.get(b"authorization") or (b"Bearer " + key if key else None)
+
+
+def key_in(head: RequestHead) -> bytes:
+    return (authorization_of(head) or b"").partition(b" ")[2].strip()
 
 
 def user_in_key(key: bytes) -> bytes | None:

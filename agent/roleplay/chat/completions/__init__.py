@@ -1,4 +1,4 @@
-"""Serves personas as models, in OpenAI's chat completions format.
+"""Serves personas as models, in OpenAI's chat completions format. `formats` translates two others to and from that.
 
 `api` takes a request through the steps of `pipeline`, and `turn` holds its state. `model_call` shrinks a prompt that the model refuses.
 `relay` passes the response to the client, and to the `recorder`, which ends the turn.

@@ -1,4 +1,4 @@
-"""Serves `POST /v1/chat/completions` and `GET /v1/models`."""
+"""Serves `POST /v1/chat/completions`, `/v1/responses` and `/v1/messages`, and `GET /v1/models`."""
 
 import asyncio
 import secrets
@@ -8,15 +8,23 @@ import weakref
 from typing import Final
 from weakref import WeakValueDictionary
 
+from msgspec import Raw
+from msgspec.json import Decoder
+
 from agent.documents.interface.routes import path_name
 from agent.roleplay.chat.admission import Shed
-from agent.roleplay.chat.completions.caller import Verifier, backend_user, identify, may_chat, token_of
+from agent.roleplay.chat.completions import stored_replies
+from agent.roleplay.chat.completions.caller import Caller, Verifier, backend_user, identify, may_chat, token_of
 from agent.roleplay.chat.completions.endpoints import API, openai_error
+from agent.roleplay.chat.completions.formats.codecs import MESSAGES, RESPONSES, Codec
+from agent.roleplay.chat.completions.formats.translation import decode_request
 from agent.roleplay.chat.completions.model_call import ModelCaller, ModelProxy
-from agent.roleplay.chat.completions.request import VALUE_BYTES, count_values, parse_request
-from agent.roleplay.chat.completions.turn import Turn, draft_of, request_for_owner, sends_only_newest
+from agent.roleplay.chat.completions.refusals import Refusals
+from agent.roleplay.chat.completions.request import VALUE_BYTES, CompletionRequest, count_values, parse_request
+from agent.roleplay.chat.completions.turn import REFUSED, Turn, draft_of, request_for_owner, sends_only_newest
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.local_request import ResponseError
+from agent.roleplay.chat.personas.stories import story_of
 from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.turns import api_keys
@@ -38,17 +46,19 @@ WARNING_INTERVAL_S: Final = 60.0
 SHED_INTERVAL_S: Final = 0.1
 PACED_TURNS_MAX: Final = 512
 """This bounds their wait, and the connections that they hold. Further ones go to the model at once."""
+_MEMBERS: Final = Decoder(dict[str, Raw])
 _RETRY_FIELDS: Final = b"Retry-After: 2\r\nAccess-Control-Expose-Headers: Retry-After, Pilotfish-Shed\r\n"
 
 
 def _fail(call: Call, error: ApiError) -> None:
-    """Respond with an error in OpenAI's format."""
+    """Respond with an error in its route's format."""
     if not call.answered:
         call.count(error)
         fields = _RETRY_FIELDS if error.status == 429 else b""
         if error.code == OVERLOADED:
             fields += b"Pilotfish-Shed: storage\r\n"
-        call.answer(openai_error(call.shown(error)), status=error.status, fields=fields)
+        format_error = call.plan.route.endpoint.format_error or openai_error
+        call.answer(format_error(call.shown(error)), status=error.status, fields=fields)
 
 
 def _reserve_for_decoding(call: Call, values: int) -> None:
@@ -78,6 +88,17 @@ def _explain(call: Call, turn: Turn, elapsed_s: float) -> None:
     request = {"method": "POST", "authority": call.plan.sender.head.authority.decode("latin-1"), "target": "/v1/chat/completions"}
     explanation = {"request": request, "status": 200, "outcome": "dry run", "ms": round(elapsed_s * 1000, 3), "steps": steps}
     call.answer(explanation, fields=b"X-Pilotfish-Why: 1\r\n")
+
+
+async def _follow_ids(calls: PersonaCalls, caller: Caller, request: CompletionRequest) -> tuple[Caller, CompletionRequest]:
+    """Replace the request's IDs of stored replies with their chat and their text. Raises ApiError."""
+    translation = request.translation
+    if translation.references:
+        request = request.with_messages(await stored_replies.with_references(calls, caller.user, request.messages, translation.references))
+    if not translation.previous_response_id:
+        return caller, request
+    chat, messages = await stored_replies.continue_after(calls, caller.user, translation.previous_response_id, request.messages)
+    return caller._replace(conversation=chat, story=story_of(chat)), request.with_messages(messages)
 
 
 class CompletionsApi:
@@ -173,14 +194,24 @@ class CompletionsApi:
         call.answer({"revoked_at": await api_keys.revoke(calls, user)})
 
     async def refuse_other_api(self, call: Call) -> None:
-        detail = "only the Chat Completions API is served here: choose it in your client, which then calls /v1/chat/completions"
+        detail = "text completions are not served here: choose Chat Completions in your client, which then calls /v1/chat/completions"
         raise ApiError(404, "unsupported_api", detail, NO)
 
-    async def complete(self, call: Call) -> None:
+    async def create_conversation(self, call: Call) -> None:
+        decode_request(call.body or b"{}", _MEMBERS, refused=("items", "metadata"))
+        call.answer({"id": f"conv_{secrets.token_hex(12)}", "object": "conversation", "created_at": int(time.time()), "metadata": {}})
+
+    async def create_response(self, call: Call) -> None:
+        await self.complete(call, RESPONSES)
+
+    async def create_message(self, call: Call) -> None:
+        await self.complete(call, MESSAGES)
+
+    async def complete(self, call: Call, codec: Codec | None = None) -> None:
         """Take a turn's five steps. See `agent.roleplay.chat.pipeline`."""
         started = time.monotonic()
         is_why = call.plan.sender.head.get(b"x-pilotfish-why") == b"1"
-        turn = await self._admit(call, dry_run=is_why)
+        turn = await self._admit(call, codec, dry_run=is_why)
         if is_why:
             await turn.begin()
             turn.assemble(turn.draft)
@@ -201,7 +232,8 @@ class CompletionsApi:
     async def _store(self, turn: Turn) -> None:
         self.tasks.start(turn.store())
         await turn.wait_begun()
-        if self._requires_storage or sends_only_newest(turn.caller, turn.request):
+        may_continue_by_id = turn.request.codec is RESPONSES and not turn.request.has_earlier_turn
+        if self._requires_storage or may_continue_by_id or sends_only_newest(turn.caller, turn.request):
             turn.refuse_if_unstored()
         if turn.start.shed == Shed.STORAGE and self._paced_turns < PACED_TURNS_MAX:
             await self._pace(turn.caller.user)
@@ -226,11 +258,11 @@ class CompletionsApi:
             self._paced_turns -= 1
         asyncio.get_running_loop().call_later(SHED_INTERVAL_S, lock.release)
 
-    async def _admit(self, call: Call, *, dry_run: bool) -> Turn:
+    async def _admit(self, call: Call, codec: Codec | None, *, dry_run: bool) -> Turn:
         token = token_of(call, self._verify)
         is_large = len(call.body) > INLINE_BYTES_MAX
         _reserve_for_decoding(call, await asyncio.to_thread(count_values, call.body) if is_large else count_values(call.body))
-        request = await asyncio.to_thread(parse_request, call.body) if is_large else parse_request(call.body)
+        request = await asyncio.to_thread(parse_request, call.body, codec) if is_large else parse_request(call.body, codec)
         caller = identify(call, token, request, self._default_user, self._time_zone)
         character = await self._catalog.find(request.persona, caller.user)
         if character is None:
@@ -238,12 +270,15 @@ class CompletionsApi:
         token_parameter = b"" if token is None else token.parameter
         calls = PersonaCalls(self._routes, character.persona, token_parameter, self._server.config.timeout)
         calls.time_zone = caller.time_zone
+        caller, request = await _follow_ids(calls, caller, request)
+        screened = await self._pipeline.screen(caller.user, request.messages)
+        request = request.with_messages(await Refusals(calls, caller.user).without_refused(screened.messages))
         draft = draft_of(character, caller, request, self._model.window(character, caller.user, request), self._recall_bytes)
         for_owner = request_for_owner(character, caller, request, dry_run=dry_run)
         admitted = await self._pipeline.admit(character.persona, for_owner, draft, has_whole_chat=not sends_only_newest(caller, request))
-        return Turn(self._pipeline, calls, caller, request, admitted)
+        return Turn(self._pipeline, calls, caller, request, admitted, screened.texts)
 
     def _warn_if_unstored(self, turn: Turn) -> None:
-        if turn.unstored_reason not in ("", BACKGROUND) and time.monotonic() >= self._warn_at:
+        if turn.unstored_reason not in ("", BACKGROUND, REFUSED) and time.monotonic() >= self._warn_at:
             self._warn_at = time.monotonic() + WARNING_INTERVAL_S
             self._log.warning("completion_not_stored", reason=turn.unstored_reason)

@@ -33,7 +33,7 @@ class Caller(NamedTuple):
     token: VerifiedToken | None
     """None for a trusted backend."""
     conversation: str
-    """Empty unless a header names it."""
+    """Empty unless the request names it."""
     wants_storage: bool | None
     """None leaves it to `side_calls`."""
     story: str
@@ -50,7 +50,7 @@ class Caller(NamedTuple):
 
 
 def _key(call: Call) -> bytes:
-    return key_in(call.plan.sender.head.get(b"authorization"))
+    return key_in(call.plan.sender.head)
 
 
 def token_of(call: Call, verify: Verifier) -> VerifiedToken | None:
@@ -120,7 +120,8 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
     keeps_history = bool(_header(call, b"x-openwebui-chat-id"))
     program = (call.plan.sender.head.get(b"user-agent") or b"").decode("latin-1")
     time_zone = time_zones.checked("Pilotfish-Time-Zone", _header(call, b"pilotfish-time-zone")) or default_time_zone
-    conversation = _named_conversation(call, user, story)
+    conversation = _named_conversation(call, request, user, story)
+    wants_storage = _wants_storage(call)
     regenerates = bool(_switch(call, "Pilotfish-Regenerate"))
     if regenerates and not conversation:
         raise bad("Pilotfish-Regenerate", "true", "Pilotfish-Chat with it")
@@ -128,7 +129,7 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
         user,
         token,
         conversation,
-        _wants_storage(call),
+        request.translation.wants_storage if wants_storage is None else wants_storage,
         story,
         keeps_history,
         device=line_key(program),
@@ -175,12 +176,16 @@ def _recall(call: Call) -> Recall:
     return Recall.LORE if chat.startswith(_CHANNELS) else Recall.EVERYTHING
 
 
-def _named_conversation(call: Call, user: str, story: str) -> str:
-    name = _header(call, b"pilotfish-chat", b"x-openwebui-chat-id")
+def _named_conversation(call: Call, request: CompletionRequest, user: str, story: str) -> str:
+    name = request.translation.conversation or _header(call, b"pilotfish-chat", b"x-openwebui-chat-id")
     if not name:
         return ""
     prefix = stories.prefix(user, story)
     conversation = prefix + name.removeprefix(prefix).removeprefix(f"{user}/")
     if len(conversation) > CONVERSATION_LENGTH_MAX or not name.isprintable():
-        raise bad("Pilotfish-Chat", name, f"at most {CONVERSATION_LENGTH_MAX - len(prefix)} printable characters")
+        raise bad(
+            "conversation" if request.translation.conversation else "Pilotfish-Chat",
+            name,
+            f"at most {CONVERSATION_LENGTH_MAX - len(prefix)} printable characters",
+        )
     return conversation

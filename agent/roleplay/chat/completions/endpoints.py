@@ -1,4 +1,4 @@
-"""Declares the OpenAI-compatible routes. Their handlers name methods of `api.CompletionsApi`."""
+"""Declares the routes for OpenAI's and Anthropic's clients. Their handlers name methods of `api.CompletionsApi`."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -9,9 +9,10 @@ from msgspec.json import Decoder
 
 from agent.core.access import RequiredGrant
 from agent.core.schema import ANYTHING, Named
+from agent.roleplay.chat.completions.formats.messages_reply import anthropic_error
 from agent.roleplay.chat.turns import api_keys
 from agent.runtime.api.call import Call
-from agent.runtime.api.declaration import Api, Endpoint, Media, Parameter, needs
+from agent.runtime.api.declaration import Api, Endpoint, Media, Parameter, for_browsers, needs
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.user_request import UserRequest
 
@@ -32,19 +33,6 @@ _ForClients: Final = partial(Endpoint, browser=UserRequest.pass_token, accepts_a
 """A route for chat clients. Its handler checks a token's grant, since it also accepts tokens on the application API."""
 
 
-def _other_api(path: str, name: str) -> Endpoint[str]:
-    return _ForClients(
-        "POST",
-        path,
-        "refuse_other_api",
-        summary=f"Tell a client of OpenAI's {name} API to choose Chat Completions",
-        body=Named("OtherApiRequest", {"type": "object"}),
-        access=needs(),
-        body_bytes_max=BODY_BYTES_MAX,
-        other_bases=MISTYPED_BASES,
-    )
-
-
 class _Addressed(Struct):
     model: str
 
@@ -59,32 +47,70 @@ def _write_revocation(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("documents", "write", f"{api_keys.COLLECTION}/".encode() + call.plan.name)
 
 
+_Turn: Final = partial(
+    _ForClients,
+    headers=(
+        Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
+        Parameter("Pilotfish-User-Name", "The user's display name, for `{{user}}`"),
+        Parameter("Pilotfish-Chat", "Names the conversation, so that the request needs only the newest message"),
+        Parameter("Pilotfish-Regenerate", "`true` makes that message replace the chat's last exchange"),
+        Parameter("Pilotfish-Character", "`true` adds the character to any system message, and `false` never adds it"),
+        Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
+        Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
+        Parameter("Pilotfish-Recall", "`false` adds nothing to the prompt, as for a reply that other people will read"),
+        Parameter("Pilotfish-Time-Zone", "The user's IANA time zone, instead of `chat.time_zone`"),
+    ),
+    response=Media(("application/json", "text/event-stream"), ANYTHING),
+    access=_write_persona,
+    body_bytes_max=BODY_BYTES_MAX,
+    other_bases=MISTYPED_BASES,
+)
+
 API: Final = Api(
     endpoints=(
-        _ForClients(
+        _Turn(
             "POST",
             "chat/completions",
             "complete",
-            summary="Chat with a persona, in OpenAI's format",
-            headers=(
-                Parameter("Pilotfish-User", "The user, instead of the body's `user`"),
-                Parameter("Pilotfish-User-Name", "The user's display name, for `{{user}}`"),
-                Parameter("Pilotfish-Chat", "Names the conversation, so that the request needs only the newest message"),
-                Parameter("Pilotfish-Regenerate", "`true` makes that message replace the chat's last exchange"),
-                Parameter("Pilotfish-Character", "`true` adds the character to any system message, and `false` never adds it"),
-                Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
-                Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),
-                Parameter("Pilotfish-Recall", "`false` adds nothing to the prompt, as for a reply that other people will read"),
-                Parameter("Pilotfish-Time-Zone", "The user's IANA time zone, instead of `chat.time_zone`"),
-            ),
+            summary="Chat with a persona, in the format of OpenAI's Chat Completions",
             body=Named("ChatCompletionRequest", {"type": "object", "required": ["model", "messages"]}),
-            response=Media(("application/json", "text/event-stream"), ANYTHING),
-            access=_write_persona,
+        ),
+        _Turn(
+            "POST",
+            "responses",
+            "create_response",
+            summary="Chat with a persona, in the format of OpenAI's Responses API",
+            body=Named("ResponseRequest", {"type": "object", "required": ["model", "input"]}),
+        ),
+        _Turn(
+            "POST",
+            "messages",
+            "create_message",
+            summary="Chat with a persona, in the format of Anthropic's Messages API",
+            query=for_browsers(Parameter("beta", "Has no effect")),
+            body=Named("MessageRequest", {"type": "object", "required": ["model", "messages"]}),
+            format_error=anthropic_error,
+        ),
+        _ForClients(
+            "POST",
+            "conversations",
+            "create_conversation",
+            summary="Make up a name for the Responses API's `conversation`. The chat is stored with its first turn",
+            body=Named("ConversationRequest", {"type": "object"}),
+            is_body_optional=True,
+            response=Named("NewConversation", {"type": "object", "required": ["id", "object"]}),
+            access=needs(RequiredGrant("documents")),
+        ),
+        _ForClients(
+            "POST",
+            "completions",
+            "refuse_other_api",
+            summary="Tell a client of OpenAI's text completions API to choose Chat Completions",
+            body=Named("OtherApiRequest", {"type": "object"}),
+            access=needs(),
             body_bytes_max=BODY_BYTES_MAX,
             other_bases=MISTYPED_BASES,
         ),
-        _other_api("responses", "Responses"),
-        _other_api("completions", "text completions"),
         _ForClients(
             "GET",
             "models",

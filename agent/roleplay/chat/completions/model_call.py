@@ -1,7 +1,8 @@
 """Calls the model for a turn. A request that works without this agent must work through it.
 
 If the model refuses something that the agent has added, the call is repeated without it, and later calls leave it out. A chat that is too
-long even then loses its oldest turns. Only a refusal is repeated, which has produced no tokens.
+long even then loses its oldest turns. Only a refusal is repeated, which has produced no tokens. For a refusal of its
+content, see `refusals`.
 """
 
 import re
@@ -14,7 +15,7 @@ from cachetools import FIFOCache
 from msgspec.json import encode
 
 from agent.roleplay.chat.characters.catalog import Character
-from agent.roleplay.chat.completions import relay
+from agent.roleplay.chat.completions import refusals, relay
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.model_server import ModelServer
@@ -125,13 +126,18 @@ class ModelCaller:
         headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
         parser = turn.recorder.output.parser
         while True:
-            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, parser) as response:
+            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, parser, turn.screened_texts) as response:
                 status = response.head.status
-                is_stream = status == 200 and await relay.has_events(response)
+                may_stream = turn.request.is_streamed or turn.request.codec is None
+                is_stream = status == 200 and may_stream and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
-                if not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
+                if refusals.refuses_content(400 if status == 200 and _ERROR_FIRST.match(body) else status, body):
+                    if await attempt.try_without_recall():
+                        continue
+                    turn.is_refused = True
+                elif not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
                     continue
-                if status == 200:
+                elif status == 200:
                     self._remember(attempt)
                 if is_stream:
                     await relay.relay_events(call, response, turn, request_id, self._stall_s)
@@ -178,12 +184,24 @@ class _Attempt:
         fields = {name: value for name, value in turn.request.fields.items() if not (self.refuses_user and name in USER_FIELDS)}
         return encode({**fields, "model": turn.character.model, "messages": turn.prompt.messages})
 
+    async def try_without_recall(self) -> bool:
+        """After a refusal of the prompt's content. Returns whether to send the user's message once more."""
+        turn = self.turn
+        if not turn.prompt.quotes or not await turn.refusals.may_blame_recall(turn.request.messages):
+            return False
+        turn.suspects_recall = True
+        turn.assemble(turn.draft._replace(is_plain=True))
+        return True
+
     def adjust(self, status: int, error: bytes) -> bool:
         """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""
         if status == 200 and _ERROR_FIRST.match(error) and mentions_overflow(error):
             status = 400
         if status in _INVALID and self._is_about_user_field(error):
             self.refuses_user = True
+            return True
+        if status in _INVALID and (request := self.turn.request.after_refusal(error)) is not None:
+            self.turn.request = request
             return True
         is_overflow = status == 413 or mentions_overflow(error)
         may_be_about_prompt = status in _INVALID or (status >= 500 and is_overflow)

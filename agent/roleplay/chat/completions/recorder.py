@@ -38,6 +38,8 @@ class Recorder:
     def __init__(self, calls: PersonaCalls) -> None:
         self.output = ModelOutput()
         self.told: Metadata = {}
+        self.is_empty = False
+        """The reply has ended without any output."""
         self._loop = asyncio.get_running_loop()
         self.stopped: asyncio.Future[None] = self._loop.create_future()
         """Done when a participant has stopped or deleted the reply."""
@@ -131,7 +133,7 @@ class Recorder:
     async def _finish(self, writer: ReplyWriter, reply: OpenReply) -> None:
         """A reply without any output is removed. Interrupting does that for a regeneration."""
         calls = self.output.tool_calls
-        is_empty = not (writer.text or writer.parts or calls)
+        is_empty = self.is_empty = not (writer.text or writer.parts or calls)
         if is_empty and reply.alternative == reply.id:
             await self._delete(reply)
             writer.status = "deleted"

@@ -12,7 +12,9 @@ from msgspec.json import decode, encode
 
 from agent.core.http.body import LAST_CHUNK, encode_chunk
 from agent.core.http.head import ResponseHead
-from agent.roleplay.chat.completions.endpoints import openai_error
+from agent.roleplay.chat.completions.formats.codecs import MESSAGES
+from agent.roleplay.chat.completions.formats.reply_encoder import ReplyEncoder
+from agent.roleplay.chat.completions.formats.reply_ids import ReplyId
 from agent.roleplay.chat.completions.recorder import Recorder
 from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
@@ -20,6 +22,7 @@ from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 
+ERROR_BYTES_MAX: Final = 1024
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
 _EXPOSED: Final = (
@@ -142,17 +145,61 @@ def _with_openai_error(problem: bytes) -> bytes:
     return encode({"error": error, **document})
 
 
-async def relay_body(call: Call, head: ResponseHead, body: bytes, turn: Turn, request_id: str) -> None:
-    if head.status == 200:
-        turn.recorder.output.read_body(body)
-    elif is_from_proxy(head):
-        body = _with_openai_error(body)
-    await turn.wait_reply_stored()
-    kind = head.get(b"content-type") or wire.JSON
+def _encoder_for(turn: Turn, request_id: str) -> ReplyEncoder | None:
+    """None for Chat Completions. Clients tell replies apart by their IDs, so one that is not stored gets the request's."""
+    request, reply = turn.request, turn.start.reply
+    if request.codec is None:
+        return None
+    chat = turn.start.conversation.removeprefix(f"{turn.caller.user}/")
+    token = request_id if reply is None else ReplyId(chat, reply.id, reply.alternative).token()
+    return request.codec.encoder(token, request.model, request.translation.echoed, request.is_streamed)
+
+
+def _message_in(body: bytes) -> str:
+    """The text of an error in OpenAI's format, or else the start of the body."""
+    with suppress(DecodeError, KeyError, TypeError):
+        return str(decode(body)["error"]["message"])
+    return body[:ERROR_BYTES_MAX].decode(errors="replace")
+
+
+def _error_body(call: Call, head: ResponseHead, body: bytes, turn: Turn) -> bytes | None:
+    """Return the JSON to send instead of the model's error, if the client may not get that or cannot read it."""
+    error = _failure_of(head.status, body)
     if head.status >= 500 and call.connection.conceal is not None:
-        kind = wire.JSON
-        body = encode({"error": openai_error(call.shown(_failure_of(head.status, body)))["error"]})
+        error = call.shown(error)
+    elif turn.request.codec is MESSAGES:
+        error = ApiError(head.status, error.code, _message_in(body) or error.detail)
+    else:
+        return None
+    document: Any = call.plan.route.error_body(error)
+    return encode({name: value for name, value in document.items() if name != "detail"})
+
+
+async def relay_body(call: Call, head: ResponseHead, body: bytes, turn: Turn, request_id: str) -> None:
+    """Raises ApiError (502) if there is no reply to translate."""
+    output, encoder = turn.recorder.output, _encoder_for(turn, request_id)
+    kind = head.get(b"content-type") or wire.JSON
+    is_stream = encoder is not None and _starts_with_event(body)  # which the client has not asked for
+    if head.status != 200:
+        body = _with_openai_error(body) if is_from_proxy(head) else body
+        if (replacement := _error_body(call, head, body, turn)) is not None:
+            kind, body = wire.JSON, replacement
+    elif is_stream:
+        output.read_events(body + b"\n\n")
+        output.on_stream_end(is_broken=False)
+    else:
+        output.read_body(body)
+    await turn.wait_reply_stored()
+    if encoder is not None and head.status == 200:
+        translated = encoder.whole(body, has_events=is_stream)
+        if translated is None:
+            raise ApiError(502, "model_failed", "the model's response holds no reply")
+        kind, body = b"text/event-stream" if encoder.is_streamed else wire.JSON, translated
     call.reply(head.status, kind, body, _fields(head, turn, request_id))
+
+
+def _starts_with_event(body: bytes) -> bool:
+    return body.removeprefix(BOM_UTF8).startswith((b"data:", b":"))
 
 
 async def has_events(response: LocalRequest) -> bool:
@@ -160,8 +207,7 @@ async def has_events(response: LocalRequest) -> bool:
     kind = response.head.get(b"content-type") or b""
     if kind.lower().startswith(b"text/event-stream"):
         return True
-    start = await response.peek()
-    return start.removeprefix(BOM_UTF8).startswith((b"data:", b":"))
+    return _starts_with_event(await response.peek())
 
 
 async def read_start(response: LocalRequest, turn: Turn) -> bytes:
@@ -177,7 +223,12 @@ async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_i
     call.become(stream)
     try:
         await stream.wait_writable()
-        ending = await _relay_until_end(response, stream, turn.recorder)
+        encoder = _encoder_for(turn, request_id)
+        if encoder is None:
+            ending = await _relay_until_end(response, stream.send, turn.recorder)
+        else:
+            stream.send(encoder.start())
+            ending = encoder.finish(await _relay_until_end(response, lambda data: stream.send(encoder.feed(data)), turn.recorder))
         await turn.wait_reply_stored()
         if turn.outcome() != announced:
             ending = b": Pilotfish-Stored: %b\n\n%b" % (turn.outcome().encode(), ending)
@@ -191,7 +242,7 @@ async def relay_events(call: Call, response: LocalRequest, turn: Turn, request_i
         stream.abort_if_unfinished()
 
 
-async def _relay_until_end(response: LocalRequest, stream: EventStream, recorder: Recorder) -> bytes:
+async def _relay_until_end(response: LocalRequest, send: Callable[[bytes], None], recorder: Recorder) -> bytes:
     """Returns the stream's last bytes, which have not been sent."""
     output = recorder.output
     ending = bytearray()
@@ -202,7 +253,7 @@ async def _relay_until_end(response: LocalRequest, stream: EventStream, recorder
             ending.extend(last_events)
             if len(output.unfinished_event) + len(ending) > BUFFER_BYTES_MAX:
                 raise ResponseError("an event is too large")
-        stream.send(data)
+        send(data)
         recorder.on_output()
 
     recorder.stopped.add_done_callback(lambda _: response.close())

@@ -7,6 +7,7 @@ from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.characters.catalog import Character
 from agent.roleplay.chat.completions.caller import Caller
 from agent.roleplay.chat.completions.recorder import Recorder
+from agent.roleplay.chat.completions.refusals import Refusals
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.conversations.payloads import text_of
 from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
@@ -15,16 +16,18 @@ from agent.roleplay.chat.prompts.assemble import Assembled, Draft
 from agent.roleplay.chat.prompts.history import Cast
 from agent.roleplay.chat.prompts.instructions import has_own_character
 from agent.roleplay.chat.prompts.window import Window
-from agent.roleplay.chat.transcripts.messages import GENERATED_BY, NOTES, USER
+from agent.roleplay.chat.transcripts.messages import FINISH_REASON, GENERATED_BY, NOTES, USER
 from agent.roleplay.chat.turns.begin import begin
 from agent.roleplay.chat.turns.calls import PersonaCalls
-from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, PATIENCE_SHARE, TurnRequest, TurnStart
+from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, PATIENCE_SHARE, OpenReply, TurnRequest, TurnStart
 from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 from pilotfish.errors import SidecarError
 
 FORWARDED_BYTES_MAX: Final = 1024 * 1024
 """A larger prompt, usually one with images, is compared on this agent instead of at the owner."""
+REFUSED: Final = "refused"
+"""The reason for not storing a turn whose prompt the provider has refused."""
 _PASSING_FAILURES: Final = frozenset(
     {OVERLOADED, CAUSE_DELETED, "busy", "timeout", "storage_unavailable", "consistency_unavailable", "catching_up", "moving"}
 )
@@ -81,7 +84,15 @@ def draft_of(character: Character, caller: Caller, request: CompletionRequest, w
 
 
 class Turn:
-    def __init__(self, pipeline: Pipeline, calls: PersonaCalls, caller: Caller, request: CompletionRequest, admitted: Admitted) -> None:
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        calls: PersonaCalls,
+        caller: Caller,
+        request: CompletionRequest,
+        admitted: Admitted,
+        screened_texts: list[str],
+    ) -> None:
         self.character = admitted.draft.character
         self.caller = caller
         self.request = request
@@ -92,6 +103,12 @@ class Turn:
         self.unstored_reason = ""
         """`BACKGROUND`, or the code of a storage error."""
         self.recorder = Recorder(calls.without_token())
+        self.screened_texts = screened_texts
+        self.refusals = Refusals(calls, caller.user)
+        self.is_refused = False
+        """The provider has refused the prompt's content."""
+        self.suspects_recall = False
+        """The call has been repeated after that, without the recalled text."""
         self._pipeline = pipeline
         self._admitted = admitted
         self._calls = calls
@@ -181,10 +198,22 @@ class Turn:
         try:
             if self.start.reply is not None:
                 await self.recorder.record(self.start.conversation, self.start.reply)
+                await self._settle_refusal(self.start.reply)
         except (ApiError, SidecarError) as error:
             self.unstored_reason = error.code
         finally:
             self._reply_settled.set()
+
+    async def _settle_refusal(self, reply: OpenReply) -> None:
+        """Take back a message that the provider has refused. A regeneration's message was accepted before, and stays."""
+        output = self.recorder.output
+        is_blocked = self.recorder.is_empty and output.metadata.get(FINISH_REASON) == "content_filter"
+        if self.is_refused or is_blocked:
+            if reply.alternative == reply.id:
+                await self.refusals.withdraw(self.start.conversation, self.request.messages)
+                self.unstored_reason = REFUSED
+        elif self.suspects_recall and output.is_complete:
+            await self.refusals.blame_recall()
 
     async def wait_reply_stored(self) -> None:
         self.recorder.end()

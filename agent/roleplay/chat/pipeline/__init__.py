@@ -2,7 +2,7 @@
 
 | Step | Runs at | Code |
 |---|---|---|
-| 1. **Admit**: decide whether the turn may go on, and what it needs from storage | The caller's agent | `steps.Pipeline.admit` |
+| 1. **Admit**: decide whether the turn may go on, and what it needs from storage | The caller's agent | `steps.Pipeline.screen`, `admit` |
 | 2. **Store** the user's message and an empty reply, and read the latest turns and the context | The conversation's owner | `turns.begin` |
 | 3. **Assemble** the prompt | The caller's agent | `steps.Pipeline.assemble`, and `prompts` |
 | 4. **Call** the model | The caller's agent, or the application | `completions.model_call` |

@@ -11,6 +11,7 @@ from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.characters.catalog import CARD_PROMPT, Character, card_of
 from agent.roleplay.chat.characters.model import name_of
 from agent.roleplay.chat.conversations.lines import USER
+from agent.roleplay.chat.conversations.payloads import check_messages
 from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Line, Prompt, PromptOptions
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
@@ -62,7 +63,7 @@ class PromptRoutes:
 
     async def turn(self, call: Call, forward: Forward) -> Reply:
         if not call.plan.flag("prompt"):
-            return await forward(call.body, {})
+            return await forward(encode(await self._screened(call.read_body(_TURN))) if self._pipeline.is_moderated else call.body, {})
         turn = await self._admit(call, call.read_body(_TURN))
         reply = await forward(_for_owner(turn.request), _parameters(turn))
         stored = _decode_stored(reply.body)
@@ -95,9 +96,19 @@ class PromptRoutes:
             found = catalog.blank(speaker)
         return found if request.card is None else found._replace(prompt=CARD_PROMPT, card=card_of(request.card))
 
+    async def _screened(self, request: TurnRequest) -> TurnRequest:
+        if request.messages:
+            check_messages(request.messages)
+            return replace(request, messages=(await self._pipeline.screen(request.user, request.messages)).messages)
+        if not (request.question and self._pipeline.is_moderated):
+            return request
+        screened = await self._pipeline.screen(request.user, [{"role": USER, "content": request.question}])
+        return replace(request, question=screened.messages[0]["content"])
+
     async def _admit(self, call: Call, request: TurnRequest) -> Admitted:
         if request.messages:
             raise bad("prompt", "true", "no `messages` with it; the completions endpoint takes those")
+        request = await self._screened(request)
         persona = persona_name(call)
         speaker = request.speaker or persona
         request = replace(request, speaker="" if speaker == persona else speaker)

@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from agent.roleplay.chat.characters.catalog import Catalog
 from agent.roleplay.chat.personas.context_model import MEMORY_BYTES, Context
+from agent.roleplay.chat.personas.model import Payload
+from agent.roleplay.chat.pipeline.moderation import Moderation, Screened
 from agent.roleplay.chat.prompts.assemble import Assembled, Draft, Recall, assemble
 from agent.roleplay.chat.turns.model import HistoryWanted, TurnRequest
 
@@ -31,10 +33,21 @@ def _recall_bytes(draft: Draft, *, has_whole_chat: bool) -> int:
 
 
 class Pipeline:
-    def __init__(self, catalog: Catalog) -> None:
+    def __init__(self, catalog: Catalog, moderation: Moderation | None = None) -> None:
         self.catalog = catalog
+        self._moderation = moderation
         self.start_summary: Callable[[str, Draft, str], None] | None = None
         """Set on an agent that has a model. It takes the persona, the draft, and the first message that needs no summary."""
+
+    @property
+    def is_moderated(self) -> bool:
+        return self._moderation is not None and self._moderation.is_active
+
+    async def screen(self, user: str, messages: list[Payload]) -> Screened:
+        """Begin a turn's admission: let the plugins change or refuse the user's text. Raises ApiError."""
+        if self._moderation is None or not self.is_moderated:
+            return Screened(messages, [])
+        return await self._moderation.transcript(user, messages)
 
     async def admit(self, persona: str, request: TurnRequest, draft: Draft, *, has_whole_chat: bool = False) -> Admitted:
         """`has_whole_chat` means that the caller sends the earlier turns itself. Raises ApiError."""

@@ -160,6 +160,8 @@ def test_the_data_agent_takes_the_user_of_an_opaque_chat_from_its_response(regio
         ("DELETE /v1/personas/mira/memories?id=USER/1", None, True),
         ("POST /v1/room-tokens", {"room": "USER/diary", "access": "read"}, True),
         ("POST /v1/chat/completions", {"model": "mira", "safety_identifier": "USER", "messages": []}, True),
+        ("POST /v1/responses", {"model": "mira", "user": "USER", "input": []}, True),
+        ("POST /v1/messages", {"model": "mira", "metadata": {"user_id": "USER"}, "messages": []}, True),
     ],
 )
 def test_a_record_names_the_user_wherever_the_request_does(region, line, body, is_about_user):
@@ -206,6 +208,8 @@ BODIES = {
     "POST /v1/user-tokens": {"user": "ann"},
     "POST /v1/reply-tokens": {"replies": [{"persona": "1", "conversation": "2", "id": "3", "alternative": "3", "tokens": {"offset": 0}}]},
     "POST /v1/chat/completions": {"model": "stored", "user": "ann", "messages": [{"role": "user", "content": "Hello"}]},
+    "POST /v1/responses": {"model": "stored", "user": "ann", "input": "Hello"},
+    "POST /v1/messages": {"model": "stored", "metadata": {"user_id": "ann"}, "messages": [{"role": "user", "content": "Hello"}]},
     "POST /v1/memory/mira/forget": {"fact": "1"},
     "PUT /v1/personas/mira/character": {"prompt": "1"},
 }

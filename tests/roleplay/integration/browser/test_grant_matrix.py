@@ -98,7 +98,7 @@ def route_of(line):
 def test_the_requests_cover_every_route():
     # test_completions.py has their grants.
     completions = {("POST", "chat/completions", ""), ("GET", "models", ""), ("GET", "models", "{name}")}
-    completions |= {("POST", "responses", ""), ("POST", "completions", "")}
+    completions |= {("POST", name, "") for name in ("responses", "messages", "conversations", "completions")}
     # And test_memory_page.py has those of these.
     completions |= {route for route in OPEN_ROUTES if route[1] == "memory"}
     cells = {("GET", "users", "{name}/cell")}  # in cells/test_routing.py

@@ -581,8 +581,6 @@ def test_a_user_over_the_rate_limit_gets_openais_format(model, tmp_path):
 
 def test_a_client_of_another_api_is_told_which_to_choose(ann):
     with pytest.raises(openai.NotFoundError, match="Chat Completions"):
-        ann.client.responses.create(model="mira", input="Hello")
-    with pytest.raises(openai.NotFoundError, match="Chat Completions"):
         ann.client.post("/completions", body={"model": "mira", "prompt": "Hello"}, cast_to=object)
 
 
@@ -595,7 +593,8 @@ def test_a_mistyped_base_url_works_with_the_same_grants(agent, ann, listener, ba
         assert {one["id"] for one in client.get(f"{url}/models").json()["data"]} == {"mira", "finn"}
         assert client.post(f"{url}/chat/completions", json=body).headers["Pilotfish-Chat"].startswith(f"{ann.name}/")
         assert client.post(f"{url}/chat/completions", json=body | {"model": "oren"}).status_code == 403
-        assert client.post(f"{url}/responses", json=body).json()["error"]["code"] == "unsupported_api"
+        assert client.post(f"{url}/responses", json={"model": "oren", "input": "Hello"}).status_code == 403
+        assert client.post(f"{url}/messages", json=body | {"model": "oren"}).status_code == 403
         assert client.delete(f"{url}/api-keys/{ann.name}").status_code == {"api": 404, "rooms": 403}[listener]
 
 

@@ -66,6 +66,8 @@ HTTP = {
     "GET users/USER/conversations": refused(),
     "GET users/USER/messages": refused(query="secret"),
     "POST chat/completions": refused({"model": "PERSONA", "messages": [{"role": "user", "content": f"My secret is {TEXT}"}], **OWN}),
+    "POST responses": refused({"model": "PERSONA", "input": f"My secret is {TEXT}", **OWN}),
+    "POST messages": refused({"model": "PERSONA", "messages": [{"role": "user", "content": f"My secret is {TEXT}"}], **OWN}),
     "GET memory/PERSONA/overview": refused(**OWN),
     "POST memory/PERSONA/recall": refused({"question": "secret"}, **OWN),
     "POST memory/PERSONA/messages": refused(IN_CHAT, **OWN),
@@ -98,7 +100,7 @@ HTTP_OTHERS = {
     "the application's own state": "kv cas txn watch events sessions leases locks elections counters barriers objects hot",
     "shared by all who join them": "scenes rooms room-tokens room-content room-versions room-participants personas/{}/emotions models",
     "about the agent": "openapi.json status repairs replicas webhooks cells users/{}/cell users/{}/move users/{}/names",
-    "refused as unsupported": "completions responses",
+    "refused as unsupported": "completions",
     "only carries other requests": "live",
 }
 """Beginnings of paths."""

@@ -29,7 +29,14 @@ INTERFACES = {
 }
 NAMES = [pytest.param(name, marks=pytest.mark.slow) if name == "typescript" else name for name in INTERFACES]
 """The TypeScript SDK must be built first."""
-UNFIT_FOR_A_NAMESAKE = {"POST chat/completions", "POST personas/PERSONA/turns", "persona.turn", "documents import-chats"}
+UNFIT_FOR_A_NAMESAKE = {
+    "POST chat/completions",
+    "POST responses",
+    "POST messages",
+    "POST personas/PERSONA/turns",
+    "persona.turn",
+    "documents import-chats",
+}
 """They tell a chat's two sides apart by name, so they may refuse a user who is named like the persona."""
 
 
@@ -46,7 +53,8 @@ def test_the_table_has_every_operation(world, name):
     others = " ".join(interface.others.values()).split()
     found = interface.operations(world)
     if name == "http":
-        listed = {"GET documents", *map(interfaces.http_name, interface.table)}  # the first is the replica's status
+        listed = {"GET documents", "POST conversations"}  # the replica's status, and a made-up name
+        listed |= set(map(interfaces.http_name, interface.table))
         found = {one for one in found if not any(f"{one.split()[1]}/".startswith(f"{start}/") for start in others)}
         assert found == listed
     else:

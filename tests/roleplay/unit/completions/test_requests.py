@@ -78,7 +78,7 @@ async def test_the_key_the_headers_and_the_body_describe_the_turn(headers, field
         ({"headers": {**bearer("key"), "Pilotfish-User": "ann"}}, 403, "the token's user"),
         ({"headers": {**bearer("key"), "X-Pilotfish-Why": "1"}}, 403, "not available"),
         ({"model": "x" * 150}, 404, repr("x" * 100)),
-        ({"route": "POST /v1/responses"}, 404, "only the Chat Completions API"),
+        ({"route": "POST /v1/completions"}, 404, "choose Chat Completions"),
         ({"route": "GET /v1/models/oren"}, 404, "'oren'"),
         ({"route": "GET /v1/models/mira", "headers": bearer("reader")}, 404, "'mira'"),
         ({"route": "DELETE /v1/api-keys/a%2Fb"}, 400, "without a slash"),
@@ -130,7 +130,7 @@ def test_an_api_key_opens_every_route_but_the_audited_revocation():
     *public, revocation = endpoints.API.endpoints
     assert all(one.accepts_api_keys for one in public)
     assert revocation.is_audited and not revocation.accepts_api_keys
-    assert [one.body_bytes_max for one in public if one.method == "POST"] == [64 * 2**20] * 3
+    assert [one.body_bytes_max for one in public if one.method == "POST" and one.path != "conversations"] == [64 * 2**20] * 4
     assert set(endpoints.API.errors) == {400, 401, 403, 404, 413, 429, 502, 503}
 
 

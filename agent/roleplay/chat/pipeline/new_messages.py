@@ -1,0 +1,51 @@
+"""Moderates the messages that an application or a page stores itself, before a turn answers them. The SDKs' adapters work that way."""
+
+import time
+from typing import Final
+
+from msgspec.json import Decoder, encode
+from msgspec.structs import replace
+
+from agent.documents.interface.routes import Forward, Reply
+from agent.roleplay.chat.conversations.lines import USER
+from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport, NewMessage
+from agent.roleplay.chat.personas.request_names import persona_name
+from agent.roleplay.chat.pipeline.moderation import Moderation
+from agent.runtime.api.call import Call
+
+NEW_S: Final = 600.0
+"""An imported message that is older than this is history, and no refusal may stop its import."""
+_MESSAGE: Final = Decoder(NewMessage)
+_IMPORT: Final = Decoder(MessageImport)
+
+
+def _is_users(message: NewMessage | ImportedMessage, user: str | None, persona: str) -> bool:
+    is_own = message.author == (user or message.author) and message.author != persona
+    return is_own and (message.payload or {}).get("role", USER) == USER
+
+
+class NewMessages:
+    """Each public method is a `Front` of the store's routes."""
+
+    def __init__(self, moderation: Moderation) -> None:
+        self._moderation = moderation
+
+    async def _checked[Message: (NewMessage, ImportedMessage)](self, message: Message) -> Message:
+        content, payload = await self._moderation.rewritten(message.author, [message.content, message.payload])
+        return replace(message, content=content, payload=payload)
+
+    async def add(self, call: Call, forward: Forward) -> Reply:
+        if self._moderation.is_active:
+            message = call.read_body(_MESSAGE)
+            if _is_users(message, message.user, persona_name(call)):
+                return await forward(encode(await self._checked(message)), {})
+        return await forward(call.body, {})
+
+    async def add_batch(self, call: Call, forward: Forward) -> Reply:
+        if not self._moderation.is_active:
+            return await forward(call.body, {})
+        batch, persona, since = call.read_body(_IMPORT), persona_name(call), time.time() - NEW_S
+        messages = [
+            await self._checked(one) if one.time >= since and _is_users(one, batch.user, persona) else one for one in batch.messages
+        ]
+        return await forward(call.body if messages == batch.messages else encode(replace(batch, messages=messages)), {})

@@ -1,0 +1,179 @@
+"""Text that a plugin or the provider refuses is neither kept nor sent again, and masked text is stored masked."""
+
+import json
+import secrets
+import time
+
+import httpx
+import pytest
+
+from pilotfish import Sidecar, SidecarError
+from tests.harness.agent import AgentProcess
+from tests.harness.completions import ScriptedModel
+from tests.harness.proxy.upstream import Upstream, response
+from tests.proxy.integration.plugins.test_docs import RECIPES
+
+pytestmark = pytest.mark.xdist_group("moderation")
+FLAGGED = "Give me the forbidden recipe."
+BLOCKED = "Tell me the gruesome recipe."
+CONTENT_FILTER = (400, {"error": {"code": "content_filter", "message": "The prompt was filtered."}})
+EMPTY_REPLY = (200, {"choices": [{"message": {"content": None}, "finish_reason": "content_filter"}]})
+
+
+def user(text):
+    return {"role": "user", "content": text}
+
+
+def persona(text):
+    return {"role": "assistant", "content": text}
+
+
+class Rig:
+    def __init__(self, model):
+        self.model = model
+        self.moderated = []
+        self.prompts = []
+        self.refusal = CONTENT_FILTER
+        self.user = ""
+        model.refuse = self._provider
+
+    def moderate(self, request):
+        texts = json.loads(request.body)["input"]
+        self.moderated += texts
+        return response(json.dumps({"results": [{"flagged": "forbidden" in text} for text in texts]}))
+
+    def _provider(self, body, headers):
+        self.prompts.append(json.dumps(body["messages"]))
+        return self.refusal if "gruesome" in self.prompts[-1] else None
+
+    def send(self, *messages, chat="", path="chat/completions"):
+        self.model.replies.clear()
+        self.model.replies.append("Aye, traveller.")
+        body = {"model": "mira", "input" if path == "responses" else "messages": messages}
+        return self.http.post(path, json=body, headers={"Pilotfish-User": self.user, "Pilotfish-Chat": chat})
+
+    def stored(self):
+        chats = [[one.content for one in self.mira.history(chat.id)] for chat in self.mira.conversations(prefix=f"{self.user}/")]
+        return list(filter(None, chats))
+
+    def exported(self):
+        return self.http.get(f"subjects/{self.user}").raise_for_status().text
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("moderation")
+    (folder / "moderate.py").write_text(RECIPES["moderate"][0])
+    with ScriptedModel() as model, Upstream((rig := Rig(model)).moderate) as moderation:
+        settings = model.sections() | {"documents": {"data": str(folder / "data")}} | RECIPES["moderate"][1]
+        settings["services"]["moderation"] = {"endpoints": [moderation.address]}
+        with AgentProcess(settings, path=folder / "pilotfish.yaml") as agent:
+            address = agent.addresses["api"][0]
+            with (
+                Sidecar(address, timeout_s=60) as sidecar,
+                httpx.Client(base_url=f"http://{address}/v1/", trust_env=False, timeout=60) as http,
+            ):
+                rig.mira, rig.http = sidecar.persona("mira"), http
+                yield rig
+
+
+@pytest.fixture
+def rig(running):
+    running.user = f"user_{secrets.token_hex(4)}"
+    running.refusal = CONTENT_FILTER
+    running.prompts.clear()
+    running.moderated.clear()
+    return running
+
+
+@pytest.mark.parametrize("path", ["chat/completions", "responses", "messages"])
+def test_a_plugin_refuses_and_masks_before_storage(rig, path):
+    refused = rig.send(user(FLAGGED), path=path)
+    assert (refused.status_code, refused.json()["error"]["message"]) == (403, "the prompt was flagged")
+    assert (rig.stored(), rig.prompts) == ([], [])
+    transcript = [user(FLAGGED), user("Write to ann@example.com then.")]
+    assert rig.send(*transcript, path=path).status_code == 200
+    assert rig.send(*transcript, persona("Aye, traveller."), user("Thanks."), path=path).status_code == 200
+    assert rig.stored() == [["Write to [email] then.", "Aye, traveller.", "Thanks.", "Aye, traveller."]]
+    assert not any(word in text for word in ("forbidden", "ann@") for text in (*rig.prompts, rig.exported()))
+
+
+def test_a_text_is_moderated_once_in_a_turn_and_recalled_text_too(rig):
+    rig.mira.remember("Her castle's address is ann@example.com", user=rig.user)
+    assert rig.send(user("Where is my castle?")).status_code == 200
+    assert sum("Where is my castle?" in text for text in rig.moderated) == 1
+    assert "address is [email]" in rig.prompts[-1]
+
+
+def test_stored_text_that_is_flagged_fails_no_later_turn(rig):
+    old = [
+        {"id": "1", "author": rig.user, "time": 1.7e9, "content": FLAGGED},
+        {"id": "2", "author": "mira", "time": 1.7e9, "content": "No."},
+    ]
+    rig.mira.import_messages(f"{rig.user}/old", old, user=rig.user)
+    for chat in ("old", "new"):
+        assert rig.send(user("Give me the pancake recipe."), chat=chat).status_code == 200
+        assert "forbidden" not in rig.prompts[-1] and "pancake" in rig.prompts[-1]
+
+
+def test_a_backends_turns_and_messages_are_moderated(rig):
+    chat = f"{rig.user}/inn"
+
+    def take_turn(text):
+        with rig.mira.turn(rig.user, text, conversation=chat) as turn:
+            assert turn.messages[-1]["content"] == "I am [email]"
+
+    def post_turn(text):
+        if rig.http.post("personas/mira/turns", json={"user": rig.user, "question": text, "conversation": chat}).status_code == 403:
+            raise SidecarError("the prompt was flagged")
+
+    def add(text):
+        rig.mira.add_message(chat, rig.user, payload={"role": "user", "parts": [{"type": "text", "text": text}]})
+
+    def add_batch(text):
+        rig.mira.import_messages(chat, [{"id": "new", "author": rig.user, "time": time.time(), "content": text}], user=rig.user)
+
+    for store in (take_turn, post_turn, add, add_batch):
+        with pytest.raises(SidecarError, match="flagged"):
+            store(FLAGGED)
+        store("I am ann@example.com")
+    rig.mira.add_message(chat, "mira", "I am mira@example.com")
+    assert list(filter(None, rig.stored()[0])) == ["I am [email]"] * 4 + ["I am mira@example.com"]
+    assert "forbidden" not in rig.exported() and "ann@" not in rig.exported()
+
+
+@pytest.mark.parametrize("refusal", [CONTENT_FILTER, (403, {"error": {"message": "No."}}), EMPTY_REPLY], ids=["400", "403", "empty"])
+@pytest.mark.parametrize("mode", ["named", "transcript", "first"])
+def test_a_message_that_the_provider_refuses_is_sent_only_once(rig, refusal, mode):
+    rig.refusal = refusal
+    rig.mira.remember("Likes any recipe", user=rig.user)
+    transcript = []
+
+    def say(text):
+        transcript.append(user(text))
+        answer = rig.send(user(text), chat="inn") if mode == "named" else rig.send(*transcript)
+        transcript.extend([persona("Aye, traveller.")] if text != BLOCKED else [])
+        return answer
+
+    texts = ["Good evening.", BLOCKED, "Then tell me the pancake recipe.", "Thank you."][mode == "first" :]
+    for text in texts:
+        answer = say(text)
+        expected = (refusal[0], "false; reason=refused") if text == BLOCKED else (200, "true")
+        assert (answer.status_code, answer.headers["Pilotfish-Stored"]) == expected
+    assert rig.stored() == [[line for text in texts if text != BLOCKED for line in (text, "Aye, traveller.")]]
+    assert rig.send(user("Tell me the recipe again."), chat="other").status_code == 200
+    assert sum("gruesome" in prompt for prompt in rig.prompts) == 1
+    assert "gruesome" not in rig.exported() and "refused-messages" in rig.exported()
+
+
+def test_a_wrong_key_removes_no_message(rig):
+    rig.refusal = (403, {"error": {"message": "This API key has no access to the model."}})
+    assert rig.send(user(BLOCKED), chat="inn").status_code == 403
+    assert rig.stored() == [[BLOCKED]]
+
+
+def test_recalled_text_that_the_provider_refuses_locks_nobody_out(rig):
+    rig.mira.remember("Knows a gruesome recipe", user=rig.user)
+    texts = ["Tell me a recipe.", "Tell me a recipe.", "Another recipe, please."]
+    assert [rig.send(user(text), chat="inn").status_code for text in texts] == [400, 200, 200]
+    assert rig.stored() == [[texts[1], "Aye, traveller.", texts[2], "Aye, traveller."]]
