@@ -48,6 +48,8 @@ REVOKED_API_KEYS: Final = "revoked-api-keys"
 """The agent's own collection. It takes the revocations of erased users too."""
 REFUSED_MESSAGES: Final = "refused-messages"
 """The agent's own collection, with the IDs `USER/PERSONA`."""
+MODEL_USAGE: Final = "model-usage"
+"""The agent's own collection of users' ledgers."""
 
 
 class InternalCollection:

@@ -1,5 +1,6 @@
 """Writes a response to the client: head, body and trailers, or an error document."""
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from agent.core.http import fields as f
@@ -79,6 +80,8 @@ class Downstream:
         """Set if a busy agent may join a model's tokens for this client."""
         self.text_parser: TextParser | None = None
         """Set if this client runs in the agent, and reads a model's tokens too."""
+        self.on_usage: Callable[[bytes], None] | None = None
+        """Such a client gets the event with a stream's usage here, if its request has not asked for that."""
 
     def inherit(self, parent: Downstream) -> None:
         """Copy what an HTTP/2 stream shares with its connection."""

@@ -9,7 +9,7 @@ async with AsyncSidecar() as sidecar:
 import os
 import socket
 from collections.abc import AsyncIterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from pilotfish.address import find_admin, find_api
 from pilotfish.admin import Admin, Cache, Cluster
@@ -27,6 +27,7 @@ from pilotfish.rooms import Access, Rooms
 from pilotfish.scenes import Scene
 from pilotfish.transport import TIMEOUT_S, Api, duration, segment
 from pilotfish.types import Scope
+from pilotfish.usage import Usage
 
 __all__ = ["TIMEOUT_S", "AsyncSidecar", "Barrier", "Cache", "Cluster", "Counter", "Election", "Leadership", "Lock"]
 SESSION_TTL_S: Final = 60.0
@@ -122,6 +123,7 @@ class AsyncSidecar:
         imports: bool = False,
         api_key: bool = False,
         manage_memory: bool = False,
+        plan: str = "",
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -136,11 +138,12 @@ class AsyncSidecar:
         imports: importing any author's messages into the user's writable conversations.
         api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
         manage_memory: the memory page, where the user sees, pins and forgets what the personas remember. It also works for an API key.
+        plan: limits the user's tokens at the completions endpoint, as in `20000/day, 300000/month`.
         """
         named = {"collections": collections, "conversations": conversations, "memories": memories, "scenes": scenes, "rooms": rooms}
         named |= {"conversations_by_prefix": conversations_by_prefix, "memories_by_prefix": memories_by_prefix, "group_chats": group_chats}
         grants = {kind: dict(resources) for kind, resources in named.items() if resources}
-        given = {"name": name, "lore": lore, "imports": imports, "api_key": api_key, "manage_memory": manage_memory}
+        given = {"name": name, "lore": lore, "imports": imports, "api_key": api_key, "manage_memory": manage_memory, "plan": plan}
         options = {option: value for option, value in given.items() if value}
         body = {"user": user, **grants, **options, "export": export, "erase": erase, "ttl": duration(ttl_s)}
         return str((await self._api.plain("POST", "/v1/user-tokens", body)).json()["token"])
@@ -148,6 +151,12 @@ class AsyncSidecar:
     async def revoke_api_keys(self, user: str) -> None:
         """Revoke the tokens with `api_key` that the user has been issued so far, in every region. Needs `completions`."""
         await self._api.plain("DELETE", f"/v1/api-keys/{segment(user)}")
+
+    async def usage(self, user: str, *, by: Literal["day", "month"] = "day", month: str | None = None) -> list[Usage]:
+        """The tokens that the user's turns have cost, for each period and model. `month` selects one, such as `2026-03`."""
+        query = {"by": by, "month": month} if month else {"by": by}
+        response = await self.documents.request("GET", f"/v1/users/{segment(user)}/usage", query)
+        return list(map(Usage.of, response["usage"]))
 
     # -- coordination
 

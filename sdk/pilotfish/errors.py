@@ -103,6 +103,10 @@ class TooLarge(InvalidRequest):
     """A key, value or transaction exceeds its size limit."""
 
 
+class PlanExceeded(SidecarError):
+    """The user's plan is used up. The turn was not stored."""
+
+
 class Full(SidecarError):
     """The store reached its limit on keys, leases, sessions or waiters. Delete some, or raise the limit."""
 
@@ -119,6 +123,8 @@ def error_of(status: int, body: Any, item_of: Any) -> SidecarError:
         error = error.get("code") or ""
     code = str(error) or f"http_{status}"
     detail = str(fields.get("detail", "")) or f"the agent answered {status} {code}"
+    if code == "plan_exceeded":
+        return PlanExceeded(detail, code, status)
     if code in UNAVAILABLE or status == 429 or (status == 504 and fields.get("applied") == "no"):
         return Unavailable(detail, code, status)
     if code == "compare_failed":

@@ -335,6 +335,7 @@ class Persona:
         time_zone: str = "",
         regenerate: bool | str = False,
         id: str | None = None,
+        plan: str = "",
         prompt: bool = True,
         **options: Unpack[PromptOptions],
     ) -> Turn:
@@ -342,11 +343,12 @@ class Persona:
 
         `conversation` starts with `USER/`, and defaults to a new one in `story`. Without `question`, the reply follows its last message.
         `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last
-        exchange. `id` and `metadata` are the reply's. The other options are those of `context`.
+        exchange. `id` and `metadata` are the reply's. Entering the block raises PlanExceeded once the user's tokens have reached `plan`,
+        such as `20000/day`. The other options are those of `context`.
         """
         query = _given(time_zone=time_zone or None, prompt="true" if prompt else None)
         body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata, id=id)
-        body |= _given(regenerate=regenerate or None) | _prompt_fields(options)
+        body |= _given(regenerate=regenerate or None, plan=plan or None) | _prompt_fields(options)
         return Turn(partial(self._request, "POST", "turns", body, **query), partial(self._writer, idle_timeout_s=idle_timeout_s))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:

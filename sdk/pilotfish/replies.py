@@ -23,6 +23,7 @@ PIECE_LENGTH_MAX: Final = 65_536
 IDLE_TIMEOUT_S: Final = 600.0
 END_PATIENCE_S: Final = 60.0
 """How long the end of a reply is retried in an outage. The writer may have the only copy of its text."""
+BYTES_PER_TOKEN: Final = 4
 STREAMING: Final = "streaming"
 _BEYOND_ANY_TEXT: Final = str(2**30)
 _TRANSIENT: Final = (AgentUnreachable, OutcomeUnknown, Unavailable)
@@ -187,8 +188,8 @@ class ReplyWriter:
             if self._sender.cancelled():
                 with suppress(asyncio.CancelledError):
                     self._sender.result()  # releases its traceback, which refers back to this writer
-        if told := self._started.get("told"):
-            metadata = {**(self._started["metadata"] if metadata is None else metadata), "told": told}
+        if prompt := self._started.get("prompt"):
+            metadata = self._with_record(self._started["metadata"] if metadata is None else metadata, prompt)
         fields: Page = {name: dict(value) for name, value in (("payload", payload), ("metadata", metadata)) if value is not None}
         fields["end"] = end if self.status == STREAMING else "interrupted"
         try:
@@ -204,6 +205,13 @@ class ReplyWriter:
             if self._held is not None:
                 self._held.cancel()
         return self.status
+
+    def _with_record(self, metadata: Mapping[str, Any], prompt: Page) -> Page:
+        """A turn's reply records what it was told, and an estimate of its usage unless the application reports that."""
+        written = (self.text + "".join(part.get("text", "") for part in self.parts)).encode()
+        usage = {"prompt_tokens": prompt["tokens"], "completion_tokens": len(written) // BYTES_PER_TOKEN, "estimated": True}
+        estimate = {"usage": usage} if (self.text or self.parts) and not metadata.get("usage") else {}
+        return {**metadata, **estimate, "told": prompt["told"]} if prompt["told"] else {**metadata, **estimate}
 
     async def _send_patiently(self, fields: Page, deadline: float) -> None:
         while True:

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from pilotfish import admin as async_admin
 from pilotfish import aio as async_aio
@@ -25,6 +25,7 @@ from pilotfish.sync_kv import Kv
 from pilotfish.sync_objects import Objects
 from pilotfish.sync_rooms import Rooms, Scene
 from pilotfish.types import Consistency, Holder, LeaseInfo, Octets, Scope
+from pilotfish.usage import Usage
 
 
 class Sidecar(SidecarBase):
@@ -117,6 +118,7 @@ class Sidecar(SidecarBase):
         imports: bool = False,
         api_key: bool = False,
         manage_memory: bool = False,
+        plan: str = "",
     ) -> str:
         """Return a token with which a browser reaches this user's own data, and only what the arguments name. Needs `rooms.browser`.
 
@@ -131,6 +133,7 @@ class Sidecar(SidecarBase):
         imports: importing any author's messages into the user's writable conversations.
         api_key: makes it a key for chat clients, which works only for chat completions and may last a year.
         manage_memory: the memory page, where the user sees, pins and forgets what the personas remember. It also works for an API key.
+        plan: limits the user's tokens at the completions endpoint, as in `20000/day, 300000/month`.
         """
         return self._portal.run(
             self.asynchronous.user_token(
@@ -151,12 +154,17 @@ class Sidecar(SidecarBase):
                 imports=imports,
                 api_key=api_key,
                 manage_memory=manage_memory,
+                plan=plan,
             )
         )
 
     def revoke_api_keys(self, user: str) -> None:
         """Revoke the tokens with `api_key` that the user has been issued so far, in every region. Needs `completions`."""
         self._portal.run(self.asynchronous.revoke_api_keys(user))
+
+    def usage(self, user: str, *, by: Literal["day", "month"] = "day", month: str | None = None) -> list[Usage]:
+        """The tokens that the user's turns have cost, for each period and model. `month` selects one, such as `2026-03`."""
+        return self._portal.run(self.asynchronous.usage(user, by=by, month=month))
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:
         """Return a lock that is renewed while this process runs and expires `ttl_s` after it dies."""

@@ -455,6 +455,7 @@ class Persona:
         time_zone: str = "",
         regenerate: bool | str = False,
         id: str | None = None,
+        plan: str = "",
         prompt: bool = True,
         **options: Unpack[PromptOptions],
     ) -> Turn:
@@ -462,7 +463,8 @@ class Persona:
 
         `conversation` starts with `USER/`, and defaults to a new one in `story`. Without `question`, the reply follows its last message.
         `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last
-        exchange. `id` and `metadata` are the reply's. The other options are those of `context`.
+        exchange. `id` and `metadata` are the reply's. Entering the block raises PlanExceeded once the user's tokens have reached `plan`,
+        such as `20000/day`. The other options are those of `context`.
         """
         return Turn(
             self._portal,
@@ -477,6 +479,7 @@ class Persona:
                 time_zone=time_zone,
                 regenerate=regenerate,
                 id=id,
+                plan=plan,
                 prompt=prompt,
                 **options,
             ),

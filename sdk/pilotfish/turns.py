@@ -47,8 +47,9 @@ class Turn:
         self.context = Context.of(start["context"])
         self.dropped = start["dropped"]
         self.shed = start["shed"]
-        told = (start["context"].get("prompt") or {}).get("told")
-        self._reply = self._new_writer(self.conversation, partial(_already_started, {**start["reply"], "told": told}))
+        self._reply = self._new_writer(
+            self.conversation, partial(_already_started, {**start["reply"], "prompt": start["context"].get("prompt")})
+        )
         await self._reply.__aenter__()
         return self
 

@@ -1,4 +1,7 @@
-"""Serves a real chat model of 135M parameters with llama.cpp. The first run downloads it, and converts it into `.cache`."""
+"""Serves a real chat model with llama.cpp, by default one of 135M parameters.
+
+The first run downloads it, and converts it into `.cache`.
+"""
 
 import json
 import os
@@ -18,19 +21,18 @@ from tests.harness.programs import ROOT, require_slow_program
 from tests.harness.wait import wait_until
 
 REPOSITORY = "HuggingFaceTB/SmolLM2-135M-Instruct"
-MODEL_FILE = ROOT / ".cache" / "SmolLM2-135M-Instruct.gguf"
 PORT = 18000
 
 
-def _download(name: str) -> bytes:
+def _download(repository: str, name: str) -> bytes:
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
     os.environ["HF_HUB_ETAG_TIMEOUT"] = "300"  # the years that some mirrors recommend overflow the client's timer
     from huggingface_hub import hf_hub_download  # reads its variables on import
 
     try:
-        return Path(hf_hub_download(REPOSITORY, name)).read_bytes()
+        return Path(hf_hub_download(repository, name)).read_bytes()
     except Exception as error:  # the client raises its HTTP library's errors too
-        pytest.skip(f"cannot download {name} of {REPOSITORY} from Hugging Face: {error}")
+        pytest.skip(f"cannot download {name} of {repository} from Hugging Face: {error}")
 
 
 def _add_architecture(writer: gguf.GGUFWriter, config: dict[str, Any]) -> None:
@@ -79,19 +81,19 @@ def _add_weights(writer: gguf.GGUFWriter, config: dict[str, Any], safetensors: b
             writer.add_tensor(name, gguf.quants.quantize(weights, quantization), raw_dtype=quantization)
 
 
-def _convert() -> None:
-    unfinished = MODEL_FILE.with_suffix(f".{os.getpid()}")
-    config = json.loads(_download("config.json"))
+def _convert(repository: str, file: Path) -> None:
+    unfinished = file.with_suffix(f".{os.getpid()}")
+    config = json.loads(_download(repository, "config.json"))
     writer = gguf.GGUFWriter(unfinished, "llama")
     _add_architecture(writer, config)
-    _add_tokenizer(writer, json.loads(_download("tokenizer.json")))
-    writer.add_chat_template(json.loads(_download("tokenizer_config.json"))["chat_template"])
-    _add_weights(writer, config, _download("model.safetensors"))
+    _add_tokenizer(writer, json.loads(_download(repository, "tokenizer.json")))
+    writer.add_chat_template(json.loads(_download(repository, "tokenizer_config.json"))["chat_template"])
+    _add_weights(writer, config, _download(repository, "model.safetensors"))
     writer.write_header_to_file()
     writer.write_kv_data_to_file()
     writer.write_tensors_to_file()
     writer.close()
-    unfinished.replace(MODEL_FILE)
+    unfinished.replace(file)
 
 
 def _is_ready(address: str) -> bool:
@@ -102,14 +104,15 @@ def _is_ready(address: str) -> bool:
 
 
 @contextmanager
-def small_model() -> Iterator[str]:
+def small_model(repository: str = REPOSITORY) -> Iterator[str]:
     """Yields the server's address. It always picks the likeliest token. Skips the test if llama.cpp or the model is unavailable."""
     program = require_slow_program("bin/llama-server")
-    if not MODEL_FILE.exists():
-        _convert()
+    file = ROOT / ".cache" / f"{repository.partition('/')[2]}.gguf"
+    if not file.exists():
+        _convert(repository, file)
     host = loopback_address()
     options = ["--host", host, "--port", str(PORT), "--threads", "1", "--parallel", "1", "--ctx-size", "2048", "--temp", "0"]
-    with subprocess.Popen([program, "--model", MODEL_FILE, *options]) as server:
+    with subprocess.Popen([program, "--model", file, *options]) as server:
         try:
             wait_until(lambda: _is_ready(f"{host}:{PORT}"), "llama.cpp to load the model")
             yield f"{host}:{PORT}"

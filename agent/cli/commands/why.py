@@ -1,4 +1,4 @@
-"""`pilotfish why`: request a URL through the agent and explain the response."""
+"""`pilotfish why`: request a URL through the agent and explain the response, or show what a stored reply was told."""
 
 import argparse
 import json
@@ -17,7 +17,12 @@ STEP_TITLES = {"beyond": "remote cache"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("url", help="http:// URL to request through the agent")
+    subject = parser.add_mutually_exclusive_group(required=True)
+    subject.add_argument("url", nargs="?", help="http:// URL to request through the agent")
+    subject.add_argument("--reply", nargs=3, metavar=("PERSONA", "CONVERSATION", "ID"), help="show the sources of a stored reply's prompt")
+    parser.add_argument(
+        "--api", help="with --reply, the agent's API: host:port or unix:/path (default: $PILOTFISH_API, then the local agent)"
+    )
     parser.add_argument("--proxy", default="http://127.0.0.1:15001", help="the agent's egress listener")
     parser.add_argument("--data", "-d", metavar="JSON", help="POST this body instead of sending a GET; @FILE reads it from a file")
     parser.add_argument("--header", "-H", action="append", default=[], metavar="'NAME: VALUE'", help="add a request header; repeatable")
@@ -26,6 +31,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
+    if args.reply:
+        from agent.cli import reply_sources
+
+        return reply_sources.show(args.api, *args.reply, as_json=args.json)
     try:
         body = None if args.data is None else Path(args.data[1:]).read_bytes() if args.data.startswith("@") else args.data.encode()
         found, sent = ask(args.url, args.proxy, args.admin, body, args.header)

@@ -1,6 +1,7 @@
 """Serves personas, conversations and live replies through the document store's routes."""
 
-from typing import TYPE_CHECKING
+import asyncio
+from typing import TYPE_CHECKING, Final
 
 from agent.features.api.spec import API
 from agent.features.chat.metrics import ADMISSION
@@ -22,12 +23,16 @@ from agent.roleplay.chat.pipeline.routes import PromptRoutes
 from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.replies import token_batches
 from agent.roleplay.chat.replies.token_feeds import TokenFeeds
+from agent.roleplay.chat.usage import api as usage
+from agent.roleplay.chat.usage.ledger import Ledger
 from agent.runtime.api.typed import TypedRoutes
 from pilotfish.cards import CardError
 
 if TYPE_CHECKING:
     from agent.roleplay.chat.embeddings.embedder import Embedder
     from agent.roleplay.chat.owner import ChatOwner
+
+CHARGES_WAIT_S: Final = 5.0
 
 
 def _load_characters(config: CompletionsConfig) -> dict[str, Character]:
@@ -43,6 +48,7 @@ def _load_characters(config: CompletionsConfig) -> dict[str, Character]:
 class ChatFeature(Feature):
     _owner: ChatOwner | None = None
     """None on a client, which forwards its requests and never imports their handlers."""
+    _ledger: Ledger | None = None
 
     async def start(self) -> None:
         """It follows the store in the registry and adds its routes without waiting, so every forwarded request finds them."""
@@ -52,21 +58,22 @@ class ChatFeature(Feature):
         config = agent.settings.completions or CompletionsConfig()
         catalog = Catalog(config, _load_characters(config), routes.call, agent.require(API).config.timeout)
         agent.memory.tables["characters"] = [catalog]
+        ledger = self._ledger = Ledger(routes.call, agent.log)
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.roleplay.chat.owner import ChatOwner
 
             scanner = agent.require(DOCUMENT_SCANNER)
-            self._owner = ChatOwner(
-                agent.settings.chat, requests, scanner, agent.require(BROADCASTS), routes.call, self._embedder(), agent.settings.completions
-            )
+            broadcasts = agent.require(BROADCASTS)
+            self._owner = ChatOwner(agent.settings.chat, requests, scanner, broadcasts, routes.call, ledger, self._embedder(), config)
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
+        TypedRoutes(agent.require(API), usage.API, ledger, agent.log)
         moderation = self._moderation(config.upstream)
         messages = NewMessages(moderation)
         routes.fronts |= {"conversations.add_message": messages.add, "conversations.import_messages": messages.add_batch}
-        prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, moderation)), agent.settings.chat.time_zone)
+        prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, ledger, moderation)), agent.settings.chat.time_zone)
         routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
 
     def _model_server(self, upstream: str, path: str) -> ModelServer:
@@ -96,9 +103,15 @@ class ChatFeature(Feature):
         if self._owner is not None:
             ADMISSION.collect(families, self._owner.admission)
 
+    async def drain(self, deadline: float) -> None:
+        if self._ledger is not None and self._ledger.tasks:
+            await asyncio.wait(self._ledger.tasks, timeout=min(max(deadline - asyncio.get_running_loop().time(), 0.0), CHARGES_WAIT_S))
+
     async def abort(self) -> None:
         await self.stop()
 
     async def stop(self) -> None:
+        if self._ledger is not None:
+            self._ledger.tasks.cancel()
         if self._owner is not None:
             await self._owner.stop()

@@ -22,7 +22,10 @@ SPEC = FeatureSpec(
     validate="agent.features.chat.spec:validate",
     sections=("chat",),
     metrics="agent.features.chat.metrics:METRICS",
-    commands={"characters": ("agent.cli.commands.characters", "define the characters that chat clients can select: set, get, delete")},
+    commands={
+        "characters": ("agent.cli.commands.characters", "define the characters that chat clients can select: set, get, delete"),
+        "usage": ("agent.cli.commands.usage", "show the tokens that a user's turns have cost, by day or month"),
+    },
     secrets=("chat.qdrant_api_key",),
 )
 

@@ -35,7 +35,7 @@ class CompletionsFeature(Feature):
         routes = agent.require(DOCUMENT_ROUTES)
         server = agent.require(API)
         pipeline = agent.require(PIPELINE)
-        self._summarizer = Summarizer(proxy.server, routes.call, server.config.timeout, agent.log)
+        self._summarizer = Summarizer(proxy.server, routes.call, pipeline.ledger, server.config.timeout, agent.log)
         pipeline.start_summary = self._summarizer.start
         self._api = CompletionsApi(server, routes.call, pipeline, config, proxy, verifier, agent.log, agent.settings.chat.time_zone)
         TypedRoutes(

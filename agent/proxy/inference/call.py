@@ -236,7 +236,7 @@ class ModelCall(ResponseSink):
         self._accounting.may_have_started = True
         if not self._chain.configured(policy.cluster) or not self._chain.body.fits():
             self._chain.body.drop()
-        if self._accounting.is_limited:
+        if self._accounting.is_limited or (self._accounting.is_measured and exchange.connection.on_usage is not None):
             ask_for_readable_response(exchange)
             if complete and may_lack_usage(self._request, exchange.head):
                 self._usage_request = self._usage_request or UsageRequest(exchange, self._request)

@@ -1,4 +1,4 @@
-"""A token limit's request for the usage of a stream whose client did not ask for it."""
+"""Requests the usage of a stream whose client did not ask for it, for a token limit or a user's ledger."""
 
 from typing import Final
 
@@ -68,7 +68,7 @@ class UsageRequest:
         elif self._has_asked:
             support.record_acceptance(self._model)
             if is_plain(head) and (head.get(b"content-type") or b"").lower().startswith(b"text/event-stream"):
-                self.filter = UsageEventFilter(keeps_length=head.content_length >= 0)
+                self.filter = UsageEventFilter(self._exchange.connection.on_usage, keeps_length=head.content_length >= 0)
         return None
 
 

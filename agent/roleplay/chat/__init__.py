@@ -16,6 +16,7 @@ Each package imports only those before it in this table.
 | `transcripts` | Works out what a user has said from the transcript that a chat client resends |
 | `turns` | Begins a turn in one operation: recalls, stores the user's message, and opens the reply |
 | `characters` | Stores the characters that a backend defines, and finds the one behind a model's name |
+| `usage` | Keeps each user's ledger of tokens, and checks plans |
 | `prompts` | Assembles a prompt within the model's window |
 | `pipeline` | **Start here.** The five steps of a turn, which every interface takes |
 | `completions` | Serves personas as models, in OpenAI's format |

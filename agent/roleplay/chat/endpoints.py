@@ -332,7 +332,10 @@ _REPLIES: Final = (
         "personas/{name}/stream",
         "replies.write",
         summary="Add tokens to a streaming message, or end it",
-        query=for_browsers(*CONSISTENCY, *REPLY, Parameter("wait", "While nobody watches, respond only when further tokens are wanted")),
+        query=(
+            *for_browsers(*CONSISTENCY, *REPLY, Parameter("wait", "While nobody watches, respond only when further tokens are wanted")),
+            Parameter("charged", "The `usage` in the metadata is in the user's ledger already"),
+        ),
         body=model.ReplyTokens,
         response=responses.ReplyStatus,
         access=rules.write_persona,

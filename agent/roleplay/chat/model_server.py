@@ -3,13 +3,24 @@
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from string import punctuation
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from agent import __version__
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.proxy.inference.core.text_events import TextParser
 from agent.roleplay.chat.local_request import LocalRequest
+
+
+class ChatCall(NamedTuple):
+    """What a turn shares with the proxy."""
+
+    parser: TextParser
+    """Counts a stream's tokens."""
+    admitted_texts: list[str]
+    """Plugins have seen these."""
+    on_usage: Callable[[bytes], None]
+    """Gets the event with a stream's usage, if the client has not asked for that."""
 
 
 class ModelServer:
@@ -26,22 +37,18 @@ class ModelServer:
         self._local_models: set[str] = set()
 
     @asynccontextmanager
-    async def post(
-        self, model: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None = None, admitted: list[str] | None = None
-    ) -> AsyncIterator[LocalRequest]:
+    async def post(self, model: str, body: bytes, headers: Mapping[str, str], chat: ChatCall | None = None) -> AsyncIterator[LocalRequest]:
         """Send JSON, and yield the response. Raises ResponseError or TimeoutError.
-
-        The proxy counts a stream's tokens with the caller's `parser`, and shows plugins no text that is among the `admitted`.
 
         Ollama on loopback answers with an empty 403 unless the Host header is local. The request
         is then repeated with such a name, which the model's later requests have at once.
         """
         if model not in self._local_models:
-            async with self._request(self._host, body, headers, parser, admitted) as response:
+            async with self._request(self._host, body, headers, chat) as response:
                 if response.head.status != 403 or (await response.read()).strip():
                     yield response
                     return
-        async with self._request(self._local_host, body, headers, parser, admitted) as response:
+        async with self._request(self._local_host, body, headers, chat) as response:
             if response.head.status < 500 and response.head.status != 403:
                 self._local_models.add(model)
             yield response
@@ -63,11 +70,9 @@ class ModelServer:
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         return f"POST {self._target} HTTP/1.1\r\n{lines}\r\n".encode()
 
-    def _request(
-        self, host: str, body: bytes, headers: Mapping[str, str], parser: TextParser | None, admitted: list[str] | None
-    ) -> LocalRequest:
+    def _request(self, host: str, body: bytes, headers: Mapping[str, str], chat: ChatCall | None) -> LocalRequest:
         connection = self._accept()
         connection.is_internal = True
-        connection.text_parser = parser
-        connection.admitted_texts = admitted
+        if chat is not None:
+            connection.text_parser, connection.admitted_texts, connection.on_usage = chat
         return LocalRequest(connection, self._head(host, body, headers) + body)

@@ -28,6 +28,7 @@ from agent.roleplay.chat.search.context_api import ContextApi
 from agent.roleplay.chat.search.searches import Searches
 from agent.roleplay.chat.turns.api import TurnApi
 from agent.roleplay.chat.turns.calls import RouteCaller
+from agent.roleplay.chat.usage.ledger import Ledger
 
 if TYPE_CHECKING:
     from agent.roleplay.chat.embeddings.embedder import Embedder
@@ -42,6 +43,7 @@ class ChatOwner:
         scanner: Scanner,
         broadcasts: Broadcasts,
         routes: RouteCaller,
+        ledger: Ledger,
         embedder: Embedder | None,
         completions: CompletionsConfig | None = None,
     ) -> None:
@@ -75,7 +77,7 @@ class ChatOwner:
             "personas": PersonaApi(requests, Memories(requests, scanner), recall, Relationships(requests, scanner)),
             "context": turns,
             "conversations": conversations,
-            "replies": ReplyApi(requests, self._replies),
+            "replies": ReplyApi(requests, self._replies, ledger.charge),
             "turns": turns,
             "summaries": summaries,
             "chats": UserChatApi(requests, scanner, searches),

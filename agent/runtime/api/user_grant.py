@@ -1,5 +1,6 @@
 """What a user token allows. `roleplay/browser/tokens.py` signs and verifies it."""
 
+import re
 from typing import Annotated, Final, Literal, NamedTuple
 
 from msgspec import Meta, Struct
@@ -7,13 +8,23 @@ from msgspec import Meta, Struct
 from agent.runtime.api.errors import bad
 from agent.runtime.api.user_key import MANAGER_USER
 
-SYSTEM_COLLECTIONS: Final = frozenset({"personas", "rooms", "scene-events"})
+SYSTEM_COLLECTIONS: Final = frozenset({"personas", "rooms", "scene-events", "model-usage"})
 """Their documents have a structure that only their own APIs maintain."""
+_LIMIT: Final = re.compile(r" *([0-9]{1,15}) */ *(day|month) *")
 
 Access = Literal["read", "write"]
 Name = Annotated[str, Meta(min_length=1, max_length=200)]
 Resources = dict[Name, Access]
 Prefixes = dict[Annotated[str, Meta(max_length=200)], Access]
+
+
+def plan_limits(plan: str) -> dict[str, int]:
+    """The tokens that a plan allows, by `day` and `month`. Raises ApiError (400)."""
+    limits = [_LIMIT.fullmatch(limit) for limit in plan.split(",")]
+    by_period = {limit[2]: int(limit[1]) for limit in limits if limit}
+    if len(by_period) < len(limits):
+        raise bad("plan", plan, "tokens per day, per month or both, such as 20000/day, 300000/month")
+    return by_period
 
 
 def _access_to(persona: str, by_name: Resources, by_prefix: Prefixes) -> Resources:
@@ -45,6 +56,7 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
     imports: Annotated[bool, Meta(description="Importing any author's messages into the user's writable conversations.")] = False
     api_key: Annotated[bool, Meta(description="The token works only for chat completions, and may last a year.")] = False
     manage_memory: Annotated[bool, Meta(description="Seeing, pinning and forgetting memories, also with `api_key`.")] = False
+    plan: Annotated[str, Meta(max_length=100, description="Limits the user's tokens, as in `20000/day, 300000/month`.")] = ""
 
     def conversations_of(self, persona: str) -> Resources:
         return _access_to(persona, self.conversations, self.conversations_by_prefix)
@@ -58,6 +70,8 @@ class UserGrant(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, o
             raise bad("user", self.user, "printable text without a slash")
         if self.user == MANAGER_USER:
             raise bad("user", self.user, "another ID, since this one is reserved")
+        if self.plan:
+            plan_limits(self.plan)
         if reserved := SYSTEM_COLLECTIONS & self.collections.keys():
             raise bad("collections", min(reserved), "an application's collection; grant conversations, memories, scenes or rooms instead")
         if any(

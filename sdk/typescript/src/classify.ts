@@ -14,6 +14,7 @@ import {
   NotFound,
   NotOwner,
   OutcomeUnknown,
+  PlanExceeded,
   SidecarError,
   TooLarge,
   Unavailable,
@@ -33,6 +34,7 @@ const BY_CODE = new Map<string, typeof SidecarError>([
   ["waiting", WaitOver],
   ["too_large", TooLarge],
   ["full", Full],
+  ["plan_exceeded", PlanExceeded],
 ]);
 const BY_STATUS: Record<number, typeof SidecarError> = {
   400: InvalidRequest,

@@ -47,5 +47,7 @@ export class Conflict extends SidecarError {}
 export class WaitOver extends SidecarError {}
 /** The requested history is no longer kept. Read the current state, then watch from there. */
 export class Compacted extends SidecarError {}
+/** The user's plan is used up. The turn was not stored. */
+export class PlanExceeded extends SidecarError {}
 /** The store reached a limit. Delete some data, or raise the limit. */
 export class Full extends SidecarError {}

@@ -85,6 +85,12 @@ export class Sidecar extends Client {
     await this.transport.json({ ...options, method: "DELETE", path: `/v1/api-keys/${segment(user)}` });
   }
 
+  /** The tokens that the user's turns have cost, for each period and model. `month` selects one, such as `2026-03`. */
+  async usage(user: string, { by, month, ...call }: CallOptions & { by?: "day" | "month"; month?: string } = {}): Promise<Schemas["UsageRow"][]> {
+    const request = { ...call, method: "GET", path: `/v1/users/${segment(user)}/usage`, query: { by, month } } as const;
+    return (await this.transport.json<Schemas["UsageReport"]>(request)).usage;
+  }
+
   /** Release this client's locks and leases, end its watches, and close its connections. */
   async close(): Promise<void> {
     await this.leases.revokeAll();

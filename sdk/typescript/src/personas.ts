@@ -90,7 +90,7 @@ function withMessages<T extends object>(result: T, { prompt }: Schemas["Context"
   return Object.defineProperty(result, "messages", { get }) as T & { readonly messages: PromptMessages };
 }
 
-export interface TurnOptions extends WriterOptions, ContextOptions, Pick<Body<"/v1/personas/{name}/turns", "post">, "regenerate" | "id"> {
+export interface TurnOptions extends WriterOptions, ContextOptions, Pick<Body<"/v1/personas/{name}/turns", "post">, "regenerate" | "id" | "plan"> {
   metadata?: Record<string, unknown>;
 }
 
@@ -171,7 +171,7 @@ export class Persona {
    * Store the user's message, assemble the prompt, and open the persona's reply, all in one request. Finishing the reply ends the turn.
    * `conversation` starts with `USER/`, and defaults to a new one in `story`. With a `question` of null, the reply follows its last message.
    * `regenerate` makes the reply an alternative of the last one, or of the one with this ID. With `question`, it replaces the last exchange.
-   * `id` and `metadata` are the reply's.
+   * `id` and `metadata` are the reply's. Throws PlanExceeded once the user's tokens have reached `plan`, such as `20000/day`.
    */
   async turn(user: string, question: string | null, options: Options<TurnOptions> = {}): Promise<Turn> {
     const [call, { idle_timeout_s, size = 8000, time_zone, prompt = true, ...fields }] = splitOptions(options);
@@ -180,7 +180,7 @@ export class Persona {
     const query = { time_zone, prompt: prompt || undefined };
     const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, query, json });
     const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
-    writer.told = context.prompt?.told;
+    writer.prompt = context.prompt;
     return withMessages({ conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) }, context);
   }
 

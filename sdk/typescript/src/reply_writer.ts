@@ -3,7 +3,7 @@
 import { isTransient } from "./classify.js";
 import { Conflict, NotFound, TooLarge } from "./errors.js";
 import { type Part, type Piece, codePoints, joined, lengthOf } from "./parts.js";
-import type { Body, Result } from "./schemas.js";
+import type { Body, Result, Schemas } from "./schemas.js";
 import { sleep } from "./transport.js";
 
 /** The agent interrupts a reply after 10 seconds without a request. */
@@ -16,6 +16,7 @@ const IDLE_TIMEOUT_S = 600;
 const END_PATIENCE_S = 60;
 /** The agent's limit for the text in one request. */
 const PIECE_LENGTH_MAX = 65_536;
+const BYTES_PER_TOKEN = 4;
 const HALF_A_PAIR = /[\ud800-\udbff]$/;
 const NOTHING = { units: 0, offset: 0, pieces: 0, partsOffset: 0 };
 
@@ -207,8 +208,8 @@ export class ReplyWriter {
   readonly id: string;
   /** The ID of the version that is written. */
   readonly alternative: string;
-  /** The IDs of the prompt's sources, which the reply's end adds to its metadata. */
-  told: Outcome["metadata"];
+  /** The reply's end records this prompt's sources, and an estimate of its usage unless the metadata has that. */
+  prompt: Schemas["Prompt"] | null | undefined;
   readonly #sender: Sender;
   readonly #openedWith: Outcome["metadata"];
   #isReasoning = false;
@@ -280,16 +281,21 @@ export class ReplyWriter {
 
   /** Complete the message durably. A stopped reply stays stopped, and also gets the payload and metadata. */
   finish(outcome: Outcome = {}): Promise<ReplyStatus> {
-    return this.#sender.end("complete", this.#withTold(outcome));
+    return this.#sender.end("complete", this.#withRecord(outcome));
   }
 
   /** End the message with what it has so far, such as when the model has failed. An empty regeneration is removed. */
   interrupt(outcome: Outcome = {}): Promise<ReplyStatus> {
-    return this.#sender.end("interrupted", this.#withTold(outcome));
+    return this.#sender.end("interrupted", this.#withRecord(outcome));
   }
 
-  #withTold(outcome: Outcome): Outcome {
-    if (!this.told || !Object.keys(this.told).length) return outcome;
-    return { ...outcome, metadata: { ...(outcome.metadata ?? this.#openedWith), told: this.told } };
+  #withRecord(outcome: Outcome): Outcome {
+    const { prompt, text, parts } = this;
+    if (!prompt) return outcome;
+    const metadata = { ...(outcome.metadata ?? this.#openedWith) };
+    const { length } = new TextEncoder().encode(text + parts.map((part) => part.text ?? "").join(""));
+    if (length) metadata.usage ??= { prompt_tokens: prompt.tokens, completion_tokens: Math.floor(length / BYTES_PER_TOKEN), estimated: true };
+    if (Object.keys(prompt.told).length) metadata.told = prompt.told;
+    return { ...outcome, metadata };
   }
 }

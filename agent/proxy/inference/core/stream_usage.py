@@ -3,6 +3,7 @@
 Without that event, a token limit would miss a model's hidden reasoning.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -66,9 +67,10 @@ class UsageSupport:
 class UsageEventFilter:
     """Removes the event that has usage and no choices. It holds back only an incomplete line, which no client could use yet."""
 
-    def __init__(self, *, keeps_length: bool) -> None:
+    def __init__(self, on_removed: Callable[[bytes], None] | None = None, *, keeps_length: bool) -> None:
         """With `keeps_length`, for a response with Content-Length, a comment replaces the event."""
         self.rest = b""
+        self._on_removed = on_removed
         self._keeps_length = keeps_length
         self._is_in_event = False
         """Whether the next empty line ends the removed event."""
@@ -90,6 +92,8 @@ class UsageEventFilter:
                 return b""
         if not _is_usage_event(line):
             return line
+        if self._on_removed is not None:
+            self._on_removed(line)
         if self._keeps_length:
             size = len(line.rstrip(b"\r\n"))
             return b":".ljust(size) + line[size:]

@@ -30,6 +30,7 @@ from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.turns import api_keys
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.roleplay.chat.turns.model import BACKGROUND, OVERLOADED, PATIENCE_SHARE
+from agent.roleplay.chat.usage.plans import PLAN_EXCEEDED
 from agent.runtime.api.admission import busy
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
@@ -55,6 +56,8 @@ def _fail(call: Call, error: ApiError) -> None:
     if not call.answered:
         call.count(error)
         fields = _RETRY_FIELDS if error.status == 429 else b""
+        if error.code == PLAN_EXCEEDED:
+            fields = b"X-Should-Retry: false\r\n"  # OpenAI's and Anthropic's clients would otherwise retry
         if error.code == OVERLOADED:
             fields += b"Pilotfish-Shed: storage\r\n"
         format_error = call.plan.route.endpoint.format_error or openai_error
@@ -264,6 +267,7 @@ class CompletionsApi:
         _reserve_for_decoding(call, await asyncio.to_thread(count_values, call.body) if is_large else count_values(call.body))
         request = await asyncio.to_thread(parse_request, call.body, codec) if is_large else parse_request(call.body, codec)
         caller = identify(call, token, request, self._default_user, self._time_zone)
+        await self._pipeline.check_plan(caller.user, caller.plan, self._server.config.timeout)
         character = await self._catalog.find(request.persona, caller.user)
         if character is None:
             raise _unknown_model(request.model)

@@ -47,6 +47,7 @@ class Caller(NamedTuple):
     wants_character: bool | None = None
     """None leaves it to `prompts.instructions`."""
     regenerates: bool = False
+    plan: str = ""
 
 
 def _key(call: Call) -> bytes:
@@ -138,6 +139,7 @@ def identify(call: Call, token: VerifiedToken | None, request: CompletionRequest
         display_name=_display_name(call, token),
         wants_character=_switch(call, "Pilotfish-Character"),
         regenerates=regenerates,
+        plan=_header(call, b"pilotfish-plan") if token is None else token.grant.plan,
     )
 
 

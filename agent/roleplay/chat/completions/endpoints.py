@@ -54,6 +54,7 @@ _Turn: Final = partial(
         Parameter("Pilotfish-User-Name", "The user's display name, for `{{user}}`"),
         Parameter("Pilotfish-Chat", "Names the conversation, so that the request needs only the newest message"),
         Parameter("Pilotfish-Regenerate", "`true` makes that message replace the chat's last exchange"),
+        Parameter("Pilotfish-Plan", "Limits the user's tokens, as in `20000/day, 300000/month`"),
         Parameter("Pilotfish-Character", "`true` adds the character to any system message, and `false` never adds it"),
         Parameter("Pilotfish-Story", "Selects a story, as the model `PERSONA/STORY` does"),
         Parameter("Pilotfish-Store", "`false` for a background call, or `true` for a message that looks like one"),

@@ -18,7 +18,7 @@ from agent.roleplay.chat.characters.catalog import Character
 from agent.roleplay.chat.completions import refusals, relay
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.completions.turn import Turn
-from agent.roleplay.chat.model_server import ModelServer
+from agent.roleplay.chat.model_server import ChatCall, ModelServer
 from agent.roleplay.chat.prompts.assemble import Draft
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
 from agent.roleplay.chat.turns.model import BACKGROUND
@@ -124,17 +124,20 @@ class ModelCaller:
         attempt = _Attempt(turn, refuses_user=turn.character.model in self._refusing_user)
         # The client's headers stay here: they hold its key, and could select another user's rate limit.
         headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
-        parser = turn.recorder.output.parser
+        output = turn.recorder.output
+        chat = ChatCall(output.parser, turn.screened_texts, output.read_usage_event)
         while True:
-            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, parser, turn.screened_texts) as response:
+            turn.may_cost = True
+            async with self._proxy.server.post(turn.character.model, attempt.body(), headers, chat) as response:
                 status = response.head.status
+                turn.may_cost = status == 200
                 may_stream = turn.request.is_streamed or turn.request.codec is None
                 is_stream = status == 200 and may_stream and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
                 if refusals.refuses_content(400 if status == 200 and _ERROR_FIRST.match(body) else status, body):
                     if await attempt.try_without_recall():
                         continue
-                    turn.is_refused = True
+                    turn.is_refused, turn.may_cost = True, False
                 elif not relay.is_from_proxy(response.head) and attempt.adjust(status, body):
                     continue
                 elif status == 200:

@@ -1,6 +1,7 @@
 """Reads the reply in a model's response, which the client receives unchanged. It does no I/O, and skips what it cannot read."""
 
 import json
+import math
 import re
 from codecs import BOM_UTF8
 from typing import Any, Final
@@ -9,7 +10,10 @@ from msgspec import MsgspecError, Struct
 from msgspec.json import Decoder, encode
 
 from agent.proxy.inference.core.text_events import TextParser
+from agent.roleplay.chat.personas.model import GENERATED_BY, USAGE, Metadata
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.transcripts.messages import FINISH_REASON, MODEL_ERROR
+from agent.roleplay.chat.usage.model import MODEL_LENGTH_MAX, Charge, estimated_usage
 from agent.runtime.api.typed import well_formed
 
 _EVENT_END: Final = re.compile(rb"\n\r?\n|\r\r")
@@ -175,6 +179,21 @@ class ModelOutput:
         self._read_completion(body)
         self.is_done = bool(self._latest.choices)
 
+    def read_usage_event(self, event: bytes) -> None:
+        """Read an event that the client does not get."""
+        latest = self._latest
+        self._read_event(event)
+        self._latest = latest
+
+    def usage(self, prompt_bytes: int, taken_bytes: int = 0) -> Metadata:
+        """What the model has reported, or else an estimate. `taken_bytes` is the size of the output that its reader has removed."""
+        if Charge.of(self.metadata) is not None:
+            reported: Metadata = self.metadata[USAGE]
+            return reported
+        pieces = [*self.new_text, *self.new_reasoning, *(call["function"]["arguments"] for call in self.tool_calls)]
+        output_bytes = taken_bytes + len("".join(pieces).encode())
+        return estimated_usage(prompt_bytes // BYTES_PER_TOKEN, self.token_count or math.ceil(output_bytes / BYTES_PER_TOKEN))
+
     def stop_events(self) -> bytes:
         """Ends a stream that another device has stopped."""
         self.read_deferred()
@@ -217,8 +236,10 @@ class ModelOutput:
             return
         if completion.error is not None:
             self._fail(MODEL_ERROR)
+        if completion.model and isinstance(completion.model, str):
+            self.metadata[GENERATED_BY] = completion.model[:MODEL_LENGTH_MAX]
         if isinstance(completion.usage, dict):
-            self.metadata["usage"] = completion.usage
+            self.metadata[USAGE] = completion.usage
         if completion.timings or completion.usage:
             self._read_token_count(completion)
         for choice in completion.choices or ():

@@ -1,6 +1,7 @@
 """Writes a model's output into the turn's live reply, and ends it. The client's stream never waits for it."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -38,6 +39,8 @@ class Recorder:
     def __init__(self, calls: PersonaCalls) -> None:
         self.output = ModelOutput()
         self.told: Metadata = {}
+        self.taken_bytes = 0
+        """Of the text and reasoning that have moved from `output` into the reply."""
         self.is_empty = False
         """The reply has ended without any output."""
         self._loop = asyncio.get_running_loop()
@@ -68,7 +71,10 @@ class Recorder:
         self.output.read_deferred()
         self._ended.set()
 
-    async def record(self, conversation: str, reply: OpenReply) -> None:
+    async def wait_ended(self) -> None:
+        await self._ended.wait()
+
+    async def record(self, conversation: str, reply: OpenReply, before_end: Callable[[], Awaitable[None]] | None = None) -> None:
         """Runs until the reply is stored. Raises ApiError or SidecarError."""
         self._conversation = conversation
         self._prefill = reply.prefill
@@ -81,6 +87,8 @@ class Recorder:
             self.on_output()
             await self._ended.wait()
             self._writer = None
+            if before_end is not None:
+                await before_end()
             self._flush(writer, is_last=True)
             await self._finish(writer, reply)
 
@@ -113,13 +121,16 @@ class Recorder:
         output = self.output
         output.read_deferred()
         if output.new_reasoning:
-            writer.write_reasoning("".join(output.new_reasoning))
+            reasoning = "".join(output.new_reasoning)
+            writer.write_reasoning(reasoning)
+            self.taken_bytes += len(reasoning.encode())
             output.new_reasoning.clear()
         text = "".join(output.new_text)
         may_become_prefill = len(text) < len(self._prefill) and self._prefill.startswith(text)  # some servers repeat it
         if text and (is_last or not may_become_prefill):
             writer.write(text if text.startswith(self._prefill) else self._prefill + text)
             self._prefill = ""
+            self.taken_bytes += len(text.encode())
             output.new_text.clear()
 
     async def _delete(self, reply: OpenReply) -> None:

@@ -5,6 +5,7 @@ some facts each time. The owner stores a summary only if its sources are unchang
 """
 
 import asyncio
+import time
 from typing import Final
 from urllib.parse import quote
 
@@ -15,12 +16,14 @@ from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.personas.context_model import Line
+from agent.roleplay.chat.personas.model import GENERATED_BY, USAGE
 from agent.roleplay.chat.personas.summary_model import SummaryStep, SummaryWork
 from agent.roleplay.chat.prompts.assemble import Draft
 from agent.roleplay.chat.prompts.quotes import one_line, plain_name
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.scoring.fingerprints import without_reasoning
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
+from agent.roleplay.chat.usage.ledger import Ledger
 from agent.roleplay.chat.words import sentences_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.log import Logger
@@ -61,10 +64,11 @@ def _whole_sentences(text: str, room_bytes: int) -> str:
 
 
 class Summarizer:
-    def __init__(self, server: ModelServer, routes: RouteCaller, timeout_s: float, log: Logger) -> None:
+    def __init__(self, server: ModelServer, routes: RouteCaller, ledger: Ledger, timeout_s: float, log: Logger) -> None:
         self.tasks = TaskSet()
         self._server = server
         self._routes = routes
+        self._ledger = ledger
         self._timeout_s = timeout_s
         self._log = log
         self._running: set[tuple[str, str]] = set()
@@ -114,8 +118,11 @@ class Summarizer:
         body = encode({"model": model, "messages": [{"role": USER, "content": content}], "max_tokens": max_tokens})
         headers = {"X-User-Id": quote(draft.cast.user, safe="@")}
         output = ModelOutput()
+        started_at = time.time()
         async with asyncio.timeout(MODEL_TIMEOUT_S), self._server.post(model, body, headers) as response:
             if response.head.status != 200:
                 raise ResponseError(f"the model responded with status {response.head.status}")
             output.read_body(await response.read())
+        metadata = {GENERATED_BY: model, **output.metadata, USAGE: output.usage(len(body))}
+        await self._ledger.charge(draft.cast.user, metadata, started_at, self._timeout_s)
         return output

@@ -1,6 +1,7 @@
 """The state of one turn through the completions endpoint. A storage failure fails the call only if the turn would be lost."""
 
 import asyncio
+import time
 from typing import Final, Literal
 
 from agent.roleplay.chat import time_zones
@@ -10,16 +11,18 @@ from agent.roleplay.chat.completions.recorder import Recorder
 from agent.roleplay.chat.completions.refusals import Refusals
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.conversations.payloads import text_of
+from agent.roleplay.chat.personas.model import USAGE
 from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
 from agent.roleplay.chat.prompts import told
 from agent.roleplay.chat.prompts.assemble import Assembled, Draft
 from agent.roleplay.chat.prompts.history import Cast
 from agent.roleplay.chat.prompts.instructions import has_own_character
-from agent.roleplay.chat.prompts.window import Window
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
 from agent.roleplay.chat.transcripts.messages import FINISH_REASON, GENERATED_BY, NOTES, USER
 from agent.roleplay.chat.turns.begin import begin
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.roleplay.chat.turns.model import BACKGROUND, CAUSE_DELETED, OVERLOADED, PATIENCE_SHARE, OpenReply, TurnRequest, TurnStart
+from agent.roleplay.chat.usage.model import estimated_usage
 from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 from pilotfish.errors import SidecarError
@@ -28,6 +31,8 @@ FORWARDED_BYTES_MAX: Final = 1024 * 1024
 """A larger prompt, usually one with images, is compared on this agent instead of at the owner."""
 REFUSED: Final = "refused"
 """The reason for not storing a turn whose prompt the provider has refused."""
+CHARGE_SHARE: Final = PATIENCE_SHARE / 2
+"""Of the timeout: how long the reply's end waits for the ledger."""
 _PASSING_FAILURES: Final = frozenset(
     {OVERLOADED, CAUSE_DELETED, "busy", "timeout", "storage_unavailable", "consistency_unavailable", "catching_up", "moving"}
 )
@@ -44,6 +49,8 @@ def sends_only_newest(caller: Caller, request: CompletionRequest) -> bool:
 
 
 def request_for_owner(character: Character, caller: Caller, request: CompletionRequest, *, dry_run: bool) -> TurnRequest:
+    """The reply opens with an estimate of its usage, which stays if this agent dies."""
+    usage = estimated_usage(len(request.fields["messages"]) // BYTES_PER_TOKEN, 0)
     token = caller.token
     questions = [message for message in request.messages if message["role"] == USER]
     regenerates = caller.regenerates and request.is_lone_message and bool(questions)  # a transcript shows a regeneration itself
@@ -54,7 +61,7 @@ def request_for_owner(character: Character, caller: Caller, request: CompletionR
         conversation=caller.conversation,
         story=caller.story,
         remember=character.remembers,
-        metadata={GENERATED_BY: character.model, NOTES: {"device": caller.device}},
+        metadata={GENERATED_BY: character.model, USAGE: usage, NOTES: {"device": caller.device}},
         store=_STORE[caller.wants_storage],
         dry_run=dry_run,
         keeps_history=caller.keeps_history,
@@ -109,6 +116,9 @@ class Turn:
         """The provider has refused the prompt's content."""
         self.suspects_recall = False
         """The call has been repeated after that, without the recalled text."""
+        self.may_cost = False
+        """The model has been called, and has not refused."""
+        self._started_at = time.time()
         self._pipeline = pipeline
         self._admitted = admitted
         self._calls = calls
@@ -197,12 +207,24 @@ class Turn:
             self._begun.set_result(refusal)
         try:
             if self.start.reply is not None:
-                await self.recorder.record(self.start.conversation, self.start.reply)
+                await self.recorder.record(self.start.conversation, self.start.reply, self._charge)
                 await self._settle_refusal(self.start.reply)
         except (ApiError, SidecarError) as error:
             self.unstored_reason = error.code
         finally:
             self._reply_settled.set()
+        await self.recorder.wait_ended()
+        await self._charge()
+
+    async def _charge(self) -> None:
+        """Add the call to the user's ledger, once. That precedes the reply's end, so the ledger has every usage that a reply reports."""
+        if not self.may_cost:
+            return
+        self.may_cost = False
+        output = self.recorder.output
+        output.metadata[USAGE] = output.usage(self.prompt.size + len(self.request.fields.get("tools", b"")), self.recorder.taken_bytes)
+        metadata = {GENERATED_BY: self.character.model, **output.metadata}
+        await self._pipeline.ledger.charge(self.caller.user, metadata, self._started_at, self._calls.timeout_s * CHARGE_SHARE)
 
     async def _settle_refusal(self, reply: OpenReply) -> None:
         """Take back a message that the provider has refused. A regeneration's message was accepted before, and stays."""

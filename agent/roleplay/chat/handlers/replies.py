@@ -1,6 +1,7 @@
 """The HTTP API for streamed replies: write tokens, follow them, and stop or continue the reply. `live.py` describes the design."""
 
 import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -8,13 +9,14 @@ from msgspec import UNSET
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
+from agent.documents.crdt.entries import Entry
 from agent.documents.interface.routes import Response, wait_time
 from agent.documents.interface.subjects import token_user
 from agent.roleplay.chat.conversations.stored_message import INTERRUPTED, STOPPED, STREAMING, Alternative
 from agent.roleplay.chat.handlers.conversations import conversation_key
 from agent.roleplay.chat.personas import model
 from agent.roleplay.chat.personas.layout import ChatRequests
-from agent.roleplay.chat.personas.request_names import required_id
+from agent.roleplay.chat.personas.request_names import persona_name, required_id
 from agent.roleplay.chat.replies import reply_model
 from agent.roleplay.chat.replies.live import Change, Replies, Reply, ReplyKey, Stored
 from agent.roleplay.chat.replies.reply_model import PARTS_BYTES_MAX, Output
@@ -30,6 +32,8 @@ _TOO_LONG: Final = (
     "the reply is stored up to there as interrupted, so put the rest into another message"
 )
 _TOKENS: Final = Decoder(model.ReplyTokens)
+type Charging = Callable[[str, model.Metadata, float, float], Awaitable[None]]
+"""Takes the user, the reply's metadata, the time at which the reply began, and how long to wait."""
 
 
 def _not_found(key: ReplyKey) -> ApiError:
@@ -43,7 +47,8 @@ def _status_of(version: Alternative) -> str:
 class ReplyApi:
     """Handles the routes that write, follow, stop and continue a reply."""
 
-    def __init__(self, requests: ChatRequests, replies: Replies) -> None:
+    def __init__(self, requests: ChatRequests, replies: Replies, charge: Charging | None = None) -> None:
+        self._charge = charge
         self._requests = requests
         self._replies = replies
 
@@ -92,7 +97,7 @@ class ReplyApi:
                 raise _not_found(reply.key)
         has_attachments = bool(tokens.parts) or tokens.payload is not None or tokens.metadata is not None
         if tokens.run != reply.run:
-            if tokens.parts or tokens.payload is not None or (tokens.metadata or {}).keys() - {model.TOLD}:
+            if tokens.parts or tokens.payload is not None or (tokens.metadata or {}).keys() - {model.TOLD, model.USAGE}:
                 raise ApiError(409, "conflict", "run: another writer has continued this reply", NO)
             return {"status": STOPPED}
         status = _status_of(reply.stored.version)
@@ -114,10 +119,20 @@ class ReplyApi:
         self._replies.write(reply, fitting)
         if fitting.end is None and reply.is_streaming:
             return await self._acknowledge(call, reply)
+        before = reply.stored
         response = await self._end(call, reply, partial(reply_model.ended, last=fitting), may_withdraw=fitting.end == INTERRUPTED)
+        await self._charge_once(call, before, tokens.metadata or {})
         if fitting is not tokens:
             raise ApiError(413, "too_large", _TOO_LONG, UNKNOWN)
         return response
+
+    async def _charge_once(self, call: Call, before: Stored, metadata: model.Metadata) -> None:
+        """Add the usage that an application reports to its user's ledger. A repeated end finds that usage stored."""
+        is_new = metadata.get(model.USAGE) != before.version.metadata.get(model.USAGE)
+        user = min(before.entries, key=Entry.order).subject
+        has_user = user not in ("", persona_name(call)) and "/" not in user and user != before.author
+        if self._charge is not None and is_new and has_user and not call.plan.flag("charged"):
+            await self._charge(user, metadata, before.version.time, call.plan.timeout_s / 2)
 
     async def _acknowledge(self, call: Call, reply: Reply) -> Response:
         """A writer that offers to wait gets its response only when further tokens are wanted. Its next request finds out about an end."""

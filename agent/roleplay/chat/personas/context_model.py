@@ -155,6 +155,8 @@ class Prompt(Struct, frozen=True):
     """The IDs of its sources, for the key `told` of the reply's metadata."""
     pins_left_out: int
     """How many pinned facts do not fit."""
+    tokens: int
+    """An estimate of its size."""
 
 
 class Context(Struct, frozen=True):

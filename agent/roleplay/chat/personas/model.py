@@ -16,6 +16,10 @@ METADATA_BYTES_MAX: Final = 16 * 1024
 IMPORT_MESSAGES_MAX: Final = 200
 PINNED: Final = 1.0
 """The importance of a memory that is in every prompt."""
+GENERATED_BY: Final = "generated_by"
+"""The metadata key that names the model of a reply that the completions endpoint has relayed."""
+USAGE: Final = "usage"
+"""The metadata key of a reply's tokens."""
 TOLD: Final = "told"
 """The metadata key of the IDs of what a reply's prompt had."""
 TOLD_BYTES_MAX: Final = 8 * 1024

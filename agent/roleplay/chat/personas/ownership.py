@@ -13,13 +13,13 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.subjects import Share
 from agent.documents.keys import DocumentKey, persona_in
-from agent.documents.stored_names import REFUSED_MESSAGES, REVOKED_API_KEYS, MarkerPath, SubjectPrefix
+from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES, REVOKED_API_KEYS, MarkerPath, SubjectPrefix
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.model import COLLECTION, PRIVATE_CHARACTERS, SHARED_CHARACTERS
 from agent.roleplay.chat.personas.stories import story_of
 
 _OF_PERSONAS: Final = frozenset({COLLECTION, SHARED_CHARACTERS})
-COLLECTIONS: Final = _OF_PERSONAS | {PRIVATE_CHARACTERS, REFUSED_MESSAGES, REVOKED_API_KEYS}
+COLLECTIONS: Final = _OF_PERSONAS | {PRIVATE_CHARACTERS, MODEL_USAGE, REFUSED_MESSAGES, REVOKED_API_KEYS}
 """Chat names their documents itself, so even a number in an ID is a user's or a persona's."""
 STORY_MARK: Final = b"story"
 """The marker's value in a story's chat."""

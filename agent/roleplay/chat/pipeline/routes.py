@@ -18,7 +18,7 @@ from agent.roleplay.chat.pipeline.steps import Admitted, Pipeline
 from agent.roleplay.chat.prompts import told
 from agent.roleplay.chat.prompts.assemble import Draft, card_lore
 from agent.roleplay.chat.prompts.history import Cast
-from agent.roleplay.chat.prompts.window import Window
+from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
 from agent.roleplay.chat.turns.model import TurnRequest, turn_for_context
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
@@ -62,9 +62,12 @@ class PromptRoutes:
         self._time_zone = time_zone
 
     async def turn(self, call: Call, forward: Forward) -> Reply:
+        request = call.read_body(_TURN)
+        await self._pipeline.check_plan(request.user, request.plan, call.plan.timeout_s)
+        request = replace(request, plan="")
         if not call.plan.flag("prompt"):
-            return await forward(encode(await self._screened(call.read_body(_TURN))) if self._pipeline.is_moderated else call.body, {})
-        turn = await self._admit(call, call.read_body(_TURN))
+            return await forward(_for_owner(await self._screened(request)), {})
+        turn = await self._admit(call, request)
         reply = await forward(_for_owner(turn.request), _parameters(turn))
         stored = _decode_stored(reply.body)
         turn = turn._replace(draft=turn.draft._replace(conversation=stored.conversation))
@@ -139,7 +142,8 @@ class PromptRoutes:
             return replace(context, recent=None)
         assembled = self._pipeline.assemble(turn, context, query)
         self._pipeline.summarize(turn, context, assembled)
-        prompt = Prompt(assembled.messages, assembled.block, told.record(assembled.quotes, assembled.turns), assembled.pins_left_out)
+        sources = told.record(assembled.quotes, assembled.turns)
+        prompt = Prompt(assembled.messages, assembled.block, sources, assembled.pins_left_out, assembled.size // BYTES_PER_TOKEN)
         if not turn.draft.recall_bytes:
             return replace(context, lore=[], memories=[], passages=[], recent=None, prompt=prompt)
         return replace(context, lore=card_lore(turn.draft, query, context.recent) + context.lore, recent=None, prompt=prompt)

@@ -10,7 +10,9 @@ from agent.roleplay.chat.personas.context_model import MEMORY_BYTES, Context
 from agent.roleplay.chat.personas.model import Payload
 from agent.roleplay.chat.pipeline.moderation import Moderation, Screened
 from agent.roleplay.chat.prompts.assemble import Assembled, Draft, Recall, assemble
-from agent.roleplay.chat.turns.model import HistoryWanted, TurnRequest
+from agent.roleplay.chat.turns.model import PATIENCE_SHARE, HistoryWanted, TurnRequest
+from agent.roleplay.chat.usage.ledger import Ledger
+from agent.roleplay.chat.usage.plans import check_plan
 
 
 class Admitted(NamedTuple):
@@ -33,8 +35,9 @@ def _recall_bytes(draft: Draft, *, has_whole_chat: bool) -> int:
 
 
 class Pipeline:
-    def __init__(self, catalog: Catalog, moderation: Moderation | None = None) -> None:
+    def __init__(self, catalog: Catalog, ledger: Ledger, moderation: Moderation | None = None) -> None:
         self.catalog = catalog
+        self.ledger = ledger
         self._moderation = moderation
         self.start_summary: Callable[[str, Draft, str], None] | None = None
         """Set on an agent that has a model. It takes the persona, the draft, and the first message that needs no summary."""
@@ -43,8 +46,12 @@ class Pipeline:
     def is_moderated(self) -> bool:
         return self._moderation is not None and self._moderation.is_active
 
+    async def check_plan(self, user: str, plan: str, timeout_s: float) -> None:
+        """Begin a turn's admission. Raises ApiError."""
+        await check_plan(self.ledger, user, plan, timeout_s * PATIENCE_SHARE)
+
     async def screen(self, user: str, messages: list[Payload]) -> Screened:
-        """Begin a turn's admission: let the plugins change or refuse the user's text. Raises ApiError."""
+        """Let the plugins change or refuse the user's text. Raises ApiError."""
         if self._moderation is None or not self.is_moderated:
             return Screened(messages, [])
         return await self._moderation.transcript(user, messages)

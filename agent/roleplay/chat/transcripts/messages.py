@@ -9,13 +9,12 @@ from msgspec import UNSET, Struct, ValidationError, convert, field
 from agent.roleplay.chat.conversations import forgetting, quoting
 from agent.roleplay.chat.conversations.payloads import checksum_as_text, is_other_message
 from agent.roleplay.chat.conversations.stored_message import Alternative, StoredMessage
+from agent.roleplay.chat.personas.model import GENERATED_BY as GENERATED_BY
 from agent.roleplay.chat.scoring.fingerprints import without_reasoning
 from agent.roleplay.chat.transcripts.wording import Wording, key_of, letters_of, line_key, lines_of
 
 USER: Final = "user"
 ASSISTANT: Final = "assistant"
-GENERATED_BY: Final = "generated_by"
-"""The metadata key that names the model of a reply that the completions endpoint has relayed."""
 NOTES: Final = "client_notes"
 """The metadata key of such a reply's `ClientNotes`."""
 FINISH_REASON: Final = "finish_reason"

@@ -33,7 +33,7 @@ from agent.roleplay.chat.turns.begin import begin, turn_away
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller, read_message
 from agent.roleplay.chat.turns.model import HISTORY_BYTES_MAX, HistoryWanted, TurnRequest, TurnStart, turn_for_context
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError
+from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.user_request import TOKEN_PARAMETER
 
 QUEUE_SHARE: Final = 0.6
@@ -194,6 +194,8 @@ class TurnApi:
     async def begin(self, call: Call) -> Response:
         calls = OwnerCalls(self._parts, call)
         request = call.read_body(_REQUEST)
+        if request.plan:  # the caller's agent removes it once it has checked it
+            raise ApiError(400, "bad_request", "plan: the agent that has received this request cannot check it; upgrade that agent", NO)
         recall_share = PROMPT_RECALL_SHARE if request.messages else QUESTION_RECALL_SHARE
         recall_until = asyncio.get_running_loop().time() + call.plan.timeout_s * recall_share
         request = await self._with_reach(calls.persona, request)

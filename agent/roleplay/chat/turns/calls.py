@@ -105,6 +105,10 @@ class PersonaCalls:
     async def put_document(self, name: str, value: object) -> None:
         await self.call("documents.put", value, name=name)
 
+    async def update_document(self, name: str, operations: list[dict[str, object]], user: str, started_at: float) -> None:
+        """It is refused if the user has been erased since `started_at`."""
+        await self.call("documents.update", {"operations": operations, "subject": user}, name=name, started_ms=f"{started_at * 1000:.0f}")
+
     async def begin_turn(self, request: TurnRequest, history: HistoryWanted) -> TurnStart:
         return await self.query(TurnStart, "turns.begin", request, **history.parameters(), **self.zone_parameter())
 
@@ -170,8 +174,8 @@ class PersonaCalls:
         await self.call("conversations.add_message", reply)
 
     async def write_reply(self, conversation: str, tokens: dict[str, Any], reply: dict[str, str]) -> dict[str, Any]:
-        """Takes and returns what the SDK's `ReplyWriter` does."""
-        return await self.query(dict[str, Any], "replies.write", tokens, conversation=conversation, **reply)
+        """Takes and returns what the SDK's `ReplyWriter` does. The caller charges the reply's usage itself."""
+        return await self.query(dict[str, Any], "replies.write", tokens, conversation=conversation, charged="true", **reply)
 
     async def follow_edit(self, conversation: str, message_id: str, edit: MessageEdit) -> None:
         """Make an edit that a client's transcript shows, and that a later one may undo."""

@@ -78,6 +78,8 @@ class TurnRequest(PromptOptions, frozen=True, forbid_unknown_fields=True, omit_d
     exchange, whose question is stored again only if it has changed."""
     id: Annotated[str, Meta(max_length=200)] = ""
     """The reply's, or its alternative's."""
+    plan: Annotated[str, Meta(max_length=100)] = ""
+    """The turn is refused once the user's tokens reach this limit, such as `20000/day, 300000/month`."""
 
     def __post_init__(self) -> None:
         self._check_place()

@@ -224,7 +224,7 @@ async function run(route: Route, chat: string, turn: Turn, send: (chunk: UIMessa
     const messages = (await Promise.all(history.map((message) => toUIMessage(persona, message)))).filter(saysAnything);
     const prompt = async (options: PromptOptions = {}) => {
       const [assembled, context] = await promptFor({ persona, user, chat, messages }, options);
-      writer.told = context.prompt?.told;
+      writer.prompt = context.prompt;
       return assembled;
     };
     const reader = (await generate({ prompt, messages, abortSignal: writer.signal })).getReader();

@@ -71,7 +71,7 @@ def test_watch_can_skip_earlier_deletions(tmp_path):
 def test_guide_examples_run(tmp_path, monkeypatch):
     with standalone(tmp_path, collections={"players": {"indexes": ["score", ["guild", "score"]]}}) as agent:
         monkeypatch.setenv("PILOTFISH_API", agent.addresses["api"][0])
-        for page in ("documents.md", "personas.md", "chat.md", "live-connection.md"):  # a reader keeps the same data
+        for page in ("documents.md", "personas.md", "chat.md", "turns.md", "usage.md", "live-connection.md"):  # with one store
             examples = re.findall(r"```python\n(.*?)```", (GUIDES / page).read_text(encoding="utf-8"), re.DOTALL)
             assert examples
             exec("\n".join(examples), {})

@@ -88,6 +88,41 @@ def test_a_runner_sends_the_same_prompt(with_sessions):
     assert found == expected and len(found) == 3
 
 
+def test_a_runner_gets_the_personas_whole_prompt(address):
+    agents.set_tracing_disabled(disabled=True)
+
+    @agents.function_tool
+    def roll():
+        return "6"
+
+    async def run(model):
+        call = {"id": "c1", "type": "function", "function": {"name": "roll", "arguments": "{}"}}
+        called = {"choices": [{"index": 0, "message": {"role": "assistant", "tool_calls": [call]}, "finish_reason": "tool_calls"}]}
+        model.refuse = lambda body, _: (200, called) if model.calls == 2 else None
+        async with (
+            AsyncSidecar(address, timeout_s=60) as sidecar,
+            AsyncOpenAI(base_url=f"http://{model.address}/v1", api_key="-") as client,
+        ):
+            persona = sidecar.persona("sage")
+            await persona.set_character(prompt="You are Sage.")
+            await persona.remember("Hates eels", user="ann", importance=1)
+            session = PilotfishSession(persona, "ann/prompted", user="ann")
+            agent = agents.Agent("Sage", instructions="Be kind.", model=agents.OpenAIChatCompletionsModel("small", client), tools=[roll])
+            for _ in range(2):
+                await agents.Runner.run(
+                    agent, "Go", session=session, run_config=agents.RunConfig(call_model_input_filter=session.add_context)
+                )
+            return await persona.history("ann/prompted")
+
+    with ScriptedModel() as model:
+        stored = asyncio.run(run(model))
+    system, *messages = model.request["messages"]
+    assert (system["content"], "Hates eels" in model.recalled) == ("Be kind.\n\nYou are Sage.", True)
+    assert [one["role"] for one in messages] == ["user", "assistant", "user", "assistant", "tool"]
+    assert [one.content for one in stored if one.author == "ann"] == ["Go", "Go"]
+    assert len(stored[-1].metadata["told"]["memories"]) == 1
+
+
 def lines(count, length=1):
     return [{"role": ("user", "assistant")[number % 2], "content": f"{number} " + "x" * length} for number in range(count)]
 

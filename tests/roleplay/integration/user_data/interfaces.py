@@ -216,7 +216,7 @@ def call_manager(world, table, user, persona):
 
 def cli_operations(world):
     parsers = {group: build_parser(group) for group in ("documents", "characters")}
-    return {f"{group}.{name}" for group, parser in parsers.items() for name in parser._subparsers._group_actions[0].choices}
+    return {"usage", *(f"{group}.{name}" for group, parser in parsers.items() for name in parser._subparsers._group_actions[0].choices)}
 
 
 def call_cli(world, table, user, persona):

@@ -18,6 +18,7 @@ from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.personas.context_model import Context, Fact
 from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.turns.model import OpenReply, TurnStart
+from agent.roleplay.chat.usage.ledger import Ledger
 from agent.runtime.api.config import ApiConfig
 from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
@@ -114,7 +115,9 @@ class Endpoint:
         self.catalog = Catalog(config, {"mira": load_character(config, "mira")}, self._route, 5.0)
         self.server = ApiServer(ApiConfig())
         proxy = ModelProxy(ModelServer(lambda: self.model, "http://llm:80/v1", "chat/completions"), lambda *_: None)
-        self.api = CompletionsApi(self.server, self._route, Pipeline(self.catalog), config, proxy, _verify, self.log)
+        self.api = CompletionsApi(
+            self.server, self._route, Pipeline(self.catalog, Ledger(self._route, self.log)), config, proxy, _verify, self.log
+        )
 
     async def _route(self, handler, name, parameters, body, timeout_s):
         self.calls[handler].append({"name": name, "timeout_s": timeout_s, **parameters, **json.loads(body or "{}")})

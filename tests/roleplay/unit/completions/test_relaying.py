@@ -108,13 +108,14 @@ async def test_text_is_written_as_soon_as_it_cannot_be_the_start_of_the_prefill(
 @in_virtual_time
 async def test_reasoning_tool_calls_and_usage_are_stored(arguments, read):
     call = {"id": "c", "type": "function", "function": {"name": "roll", "arguments": arguments}}
-    endpoint = answering(stream(delta(reasoning="Hm", tool_calls=[call]), event(usage={"total_tokens": 3}), DONE))
+    usage = {"prompt_tokens": 2, "completion_tokens": 1}
+    endpoint = answering(stream(delta(reasoning="Hm", tool_calls=[call]), event(usage=usage), DONE))
     await endpoint.send()
     *earlier, last = endpoint.calls["replies.write"]
     parts = [{"type": "reasoning", "at": 0, "text": "Hm"}, {"type": "tool_call", "at": 0, "id": "c", "name": "roll", "input": read}]
-    assert earlier[-1]["parts"] == parts
+    assert [part for write in earlier for part in write.get("parts", [])] == parts
     assert last["payload"] == {"role": "assistant", "content": None, "tool_calls": [call]}
-    assert last["metadata"] == {"generated_by": "small", "usage": {"total_tokens": 3}}
+    assert last["metadata"] == {"generated_by": "small", "usage": usage}
 
 
 @pytest.mark.parametrize(("alternative", "deletions", "ends"), [("r", 1, []), ("a", 0, ["interrupted"]), ("z", 0, ["interrupted"])])

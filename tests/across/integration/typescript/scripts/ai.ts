@@ -97,6 +97,24 @@ class Device extends Page {
   }
 }
 
+test("the prompt has the character, other chats and the page's tool calls", async () => {
+  await persona.setCharacter({ prompt: "You are Sage." });
+  await persona.addMessage("una/earlier", "una", "My heron is called Pim.");
+  const backend = route({
+    generate: async ({ prompt, abortSignal }) => streamText({ model, tools, ...(await prompt({ instructions: "Be kind." })), abortSignal }).toUIMessageStream(),
+  });
+  const phone = new Device("una/prompted", { follows: false, backend });
+  scripts.push([calls("research")], says("Pim"));
+  for (const text of ["Look up my heron", "What is my heron called?"]) {
+    await phone.sendMessage({ text });
+    const [system, ...messages] = model.doStreamCalls.at(-1)!.prompt;
+    assert.equal(system.content, "Be kind.\n\nYou are Sage.");
+    assert.match(JSON.stringify(messages.at(-1)), /User: My heron is called Pim/);
+  }
+  assert.deepEqual(model.doStreamCalls.at(-1)!.prompt.map(({ role }) => role), ["system", "user", "assistant", "tool", "user"]);
+  assert.match(JSON.stringify((await persona.history("una/prompted")).at(-1)?.metadata), /una\/earlier/);
+});
+
 test("regenerating and editing reach a second device", async () => {
   const phone = new Device("una/edits", { follows: false });
   const laptop = new Device("una/edits");
