@@ -43,6 +43,6 @@ export function announce(what = "chats") {
 export function startActivity(userId, onAnyActivity, onCharacters) {
   [user, onActivity] = [userId, onAnyActivity];
   document.onvisibilitychange = onActivity;
-  const onPage = ({ documents }) => documents.some(({ id }) => id === `${user}/characters`) && onCharacters();
+  const onPage = ({ documents }) => documents.some(({ id, value }) => id === `${user}/characters` && value) && onCharacters();
   action(() => follow(ACTIVITY, { prefix: `${user}/` }, new AbortController().signal, onPage))();
 }

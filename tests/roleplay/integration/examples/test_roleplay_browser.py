@@ -36,7 +36,7 @@ def see_a_reply_across_a_reload(writer, other):
     assert whole.startswith(lines(writer)[-1]) and barrels(writer) < 900
     stopped = lines(writer)[-1]
     click(writer, "Continue")
-    wait_until(lambda: lines(other)[-1] == f"{stopped} Is that so, Ranger? Sit down by the fire.", "the continuation")
+    wait_until(lambda: lines(other)[-1] == f"{stopped} Tell me more, Ranger.", "the continuation")
     settle(writer)
     click(writer, "Delete", "#story article:not(.persona)")
     click(writer, "Delete them")
