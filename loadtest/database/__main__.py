@@ -60,7 +60,7 @@ def running(command, url, log, cwd=None):
     process = processes.Process(command, None, log, cwd)
     try:
         is_ready = [require_program("pg_isready"), "-q", "-d", url]
-        processes.until(lambda: subprocess.run(is_ready, check=False).returncode == 0, process, log.stem)
+        processes.until(lambda: subprocess.run(is_ready, check=False).returncode == 0, process, log.stem, patience_s=120)
         yield process.pid, url
     finally:
         process.stop()
