@@ -121,7 +121,7 @@ ADMIN_ROUTES = [
     ("agent", "POST", "/load /objectives /route"),
     ("viewer", "GET", "/metrics /config /clusters /cache /routes /status /plugins /debug/loop /debug/tasks /openapi.json /why /why/recent"),
     ("viewer", "GET", "/cluster /cluster/members /cluster/wan /cluster/holders /cluster/health /cluster/keys /cluster/events"),
-    ("viewer", "GET", "/cluster/mesh /cluster/cache /insights /prefetch"),
+    ("viewer", "GET", "/cluster/mesh /cluster/cache /insights /prefetch /callers"),
     ("viewer", "GET", "/consensus /consensus/members /consensus/mode /consensus/limits /consensus/regions"),
     ("operator", "POST", "/cache/purge /reload /withdraw /drain /cluster/ping /consensus/transfer /consensus/snapshot"),
     ("admin", "GET", "/backup /backup/erasures /prefetch/samples"),
