@@ -27,7 +27,7 @@ from agent.roleplay.chat.transcripts.continuation import Continuation
 from agent.roleplay.chat.transcripts.messages import ASSISTANT
 from agent.roleplay.chat.transcripts.prompts import Prompt, read_prompt
 from agent.roleplay.chat.transcripts.wording import lines_of
-from agent.roleplay.chat.turns import api_keys, writer
+from agent.roleplay.chat.turns import api_keys, tool_steps, writer
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.roleplay.chat.turns.model import (
     BACKGROUND,
@@ -122,6 +122,8 @@ class _Beginning:
         self._history = history
         self._request = request
         self._recall_until = recall_until
+        self._repeated: set[str] = set()
+        """The ID of the stored question, if a tool loop has sent it again."""
 
     async def _patiently[T](self, work: Awaitable[T]) -> T:
         try:
@@ -230,6 +232,8 @@ class _Beginning:
         if not prompt.messages:
             await self.check_credentials()
             return
+        if step := await self._patiently(tool_steps.find(self._calls, request)):
+            prompt, self._repeated = read_prompt(step.messages), {step.question_id}
         key = (self._calls.persona, request.user, request.story, request.conversation, prompt.messages[-1].text)
         lock = _IN_FLIGHT.setdefault(key, asyncio.Lock())
         await self._patiently(lock.acquire())
@@ -255,8 +259,7 @@ class _Beginning:
         if self._history.size and request.conversation:
             await self._patiently(self._read_before_prompt(chat))
         text = prompt.query()
-        if not text and self.recent is not None:  # a tool's result goes on with the stored question
-            text = next((line.text for line in reversed(self.recent.lines) if line.role == lines.USER), "")
+        if not text and (text := self._earlier_question()):
             find_context = partial(self._calls.context, request.context_query(text, [], chat.conversation))
 
         async def recall() -> None:
@@ -265,9 +268,16 @@ class _Beginning:
 
         await self._store_beside(recall(), partial(self._store_prompt, prompt, recognition, chat, may_guess=may_guess))
 
+    def _earlier_question(self) -> str:
+        """The one that a tool's result goes on with."""
+        if self._repeated:
+            return read_prompt(self._request.messages).query()
+        stored = [] if self.recent is None else self.recent.lines
+        return next((line.text for line in reversed(stored) if line.role == lines.USER), "")
+
     async def _read_before_prompt(self, chat: Chat) -> None:
         place = chat.alignment.place
-        own = _own_messages(place)
+        own = _own_messages(place) | self._repeated
         if not (place.is_appended or own):  # the chat starts here
             stored = []
         elif chat.selections:  # that branch is not selected yet

@@ -148,6 +148,29 @@ def test_a_tools_result_follows_its_stored_call_and_an_unanswered_call_is_left_o
     assert [one["role"] for one in model.request["messages"]] == ["system", "user"]
 
 
+@pytest.mark.parametrize("earlier", [[], ["One"], ["One", "Two"]])
+def test_a_tool_loop_that_repeats_its_question_keeps_the_chat(tove, model, complete, earlier):
+    model.replies.extend(["Aye."] * len(earlier))
+    for text in earlier:
+        complete(text)
+    loop = [{"role": "user", "content": "Roll for the kraken"}]
+    for call_id in ("c1", "c2"):
+        call = {"id": call_id, "type": "function", "function": {"name": "roll", "arguments": "{}"}}
+        called = {"role": "assistant", "content": None, "tool_calls": [call]}
+        model.refuse = lambda *_, called=called: (200, {"choices": [{"message": called, "finish_reason": "tool_calls"}]})
+        complete(*loop)
+        loop += [called, {"role": "tool", "tool_call_id": call_id, "content": f"Rolled {call_id}"}]
+    model.refuse = None
+    model.replies.extend(["Done.", "Bye."])
+    complete(*loop)
+    before = [line for text in earlier for line in (text, "Aye.")]
+    turn = ["Roll for the kraken", "", "Rolled c1", "", "Rolled c2"]
+    assert [(one["content"] or "").rpartition("\n")[2] for one in model.request["messages"][1:]] == before + turn
+    assert KRAKEN["content"] in model.recalled
+    complete("Thanks")
+    assert [one.content for one in tove.history("ann/inn")] == [*before, *turn, "Done.", "Thanks", "Bye."]
+
+
 @pytest.mark.parametrize("resends", [False, True])
 @pytest.mark.parametrize("error", ["too long", "prompt is too long: {tokens} tokens > 1000 maximum"])
 def test_a_chat_never_becomes_too_long(tove, model, complete, resends, error):
