@@ -38,9 +38,7 @@ class CompletionsFeature(Feature):
         self._summarizer = Summarizer(proxy.server, routes.call, pipeline.ledger, server.config.timeout, agent.log)
         pipeline.start_summary = self._summarizer.start
         self._api = CompletionsApi(server, routes.call, pipeline, config, proxy, verifier, agent.log, agent.settings.chat.time_zone)
-        TypedRoutes(
-            server, memory_endpoints.API, MemoryApi(routes.call, pipeline.catalog, config.context_tokens * BYTES_PER_TOKEN), agent.log
-        )
+        TypedRoutes(server, memory_endpoints.API, MemoryApi(routes.call, pipeline, config.context_tokens * BYTES_PER_TOKEN), agent.log)
 
     def _connect(self, upstream: str) -> ModelProxy:
         egress = next(context for context in self.agent.listener_contexts if context.kind == EGRESS)

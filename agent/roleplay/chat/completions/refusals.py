@@ -41,6 +41,11 @@ def refuses_content(status: int, error: bytes) -> bool:
     return _ABOUT_CONTENT.search(error) is not None or (status == 403 and _ABOUT_ACCOUNT.search(error) is None)
 
 
+def anyone_refuses(status: int, error: bytes) -> bool:
+    """Whether the provider or a plugin will never accept this prompt."""
+    return refuses_content(status, error) or (status < 500 and status != 429 and _OF_TEXT_HOOK in error)
+
+
 class _Record(Struct):
     fingerprints: list[int] = []
     blames_recall: bool = False
@@ -107,6 +112,8 @@ class Refusals:
         """Remove the request's unanswered messages from the chat, after its empty reply has gone, and record them."""
         newest = _newest(messages)
         if not newest:
+            with suppress(ApiError):
+                await self._remove_results(conversation, messages)
             return
         with suppress(ApiError):
             await self._remove(conversation, list(map(text_of, newest)))
@@ -114,6 +121,14 @@ class Refusals:
         fingerprints = list(dict.fromkeys([*earlier, *map(_fingerprint, newest)]))
         with suppress(ApiError):
             await self._calls.put_document(self._name, _Record(fingerprints[-KEPT_MAX:]))
+
+    async def _remove_results(self, conversation: str, messages: list[Payload]) -> None:
+        """Later prompts then leave out the tools' calls too."""
+        call_ids = [message.get("tool_call_id") for message in takewhile(lambda message: message["role"] == TOOL, reversed(messages))]
+        for message in reversed(await self._calls.history(conversation, len(call_ids)) if call_ids else []):
+            if not message.payload or message.payload.get("tool_call_id", "") not in call_ids:
+                return
+            await self._calls.call("conversations.pop_message", conversation=conversation, id=message.id)
 
     async def _remove(self, conversation: str, texts: list[str]) -> None:
         """Popping leaves no trace, which would keep the user's next attempt from being stored."""

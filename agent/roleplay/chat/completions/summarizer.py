@@ -12,6 +12,7 @@ from urllib.parse import quote
 from msgspec.json import encode
 
 from agent.roleplay.chat.completions.model_output import ModelOutput
+from agent.roleplay.chat.completions.refusals import anyone_refuses
 from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.model_server import ModelServer
@@ -39,6 +40,8 @@ SUMMARY_SHARE: Final = 0.25
 THINKING_TOKENS: Final = 2000
 """A call that has spent its tokens on reasoning is repeated with this many more."""
 MODEL_TIMEOUT_S: Final = 600.0
+GAP: Final = "…"
+"""Stands for a first stretch that moderation refuses. Such a stretch is skipped, or the summary would end there for good."""
 _NOTE: Final = (
     "List the facts in this part of a story that matter later: names, promises, secrets, injuries, and things that were found or hidden. "
     "Leave out scenery and small talk. Write at most three short sentences, in the story's language."
@@ -98,22 +101,24 @@ class Summarizer:
     async def _extended(self, work: SummaryWork, draft: Draft) -> str:
         room_bytes = min(SUMMARY_BYTES, int(SUMMARY_SHARE * (draft.window.limit_bytes or SUMMARY_BYTES / SUMMARY_SHARE)))
         notes = await self._ask(draft, _transcript(work.lines, draft), _NOTE, room_bytes // 3)
-        text = f"{work.summary} {notes}".strip()
+        text = f"{work.summary} {notes}".strip() or GAP
         if len(text.encode()) > room_bytes:
-            text = await self._ask(draft, text, _SHORTEN.format(words=room_bytes // 10), room_bytes * 3 // 4)
+            text = await self._ask(draft, text, _SHORTEN.format(words=room_bytes // 10), room_bytes * 3 // 4) or text
         return _whole_sentences(text, room_bytes) or text[: room_bytes // 4]
 
     async def _ask(self, draft: Draft, text: str, task: str, reply_bytes: int) -> str:
-        """Raises ResponseError or TimeoutError."""
+        """Empty if the text is refused. Raises ResponseError or TimeoutError."""
         tokens = max(reply_bytes // BYTES_PER_TOKEN, 16)
         for max_tokens in (tokens, tokens + THINKING_TOKENS):
             output = await self._complete(draft, f"{text}\n\n{task}", max_tokens)
+            if output is None:
+                return ""
             if reply := one_line(without_reasoning("".join(output.new_text))):
                 is_cut = output.metadata.get("finish_reason") == "length"
                 return ("".join(sentences_of(reply)[:-1]).strip() or reply) if is_cut else reply
         raise ResponseError("the model's reply has no text")
 
-    async def _complete(self, draft: Draft, content: str, max_tokens: int) -> ModelOutput:
+    async def _complete(self, draft: Draft, content: str, max_tokens: int) -> ModelOutput | None:
         model = draft.character.model
         body = encode({"model": model, "messages": [{"role": USER, "content": content}], "max_tokens": max_tokens})
         headers = {"X-User-Id": quote(draft.cast.user, safe="@")}
@@ -121,6 +126,8 @@ class Summarizer:
         started_at = time.time()
         async with asyncio.timeout(MODEL_TIMEOUT_S), self._server.post(model, body, headers) as response:
             if response.head.status != 200:
+                if anyone_refuses(response.head.status, await response.read()):
+                    return None
                 raise ResponseError(f"the model responded with status {response.head.status}")
             output.read_body(await response.read())
         metadata = {GENERATED_BY: model, **output.metadata, USAGE: output.usage(len(body))}

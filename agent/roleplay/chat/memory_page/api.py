@@ -6,6 +6,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from agent.documents.keys import check_name
 from agent.roleplay.chat.characters.model import persona_of
@@ -27,7 +28,7 @@ from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.user_request import TOKEN_PARAMETER, forbidden
 
 if TYPE_CHECKING:
-    from agent.roleplay.chat.characters.catalog import Catalog
+    from agent.roleplay.chat.pipeline.steps import Pipeline
 
 KEY_ISSUED_AT: Final = "api_key_issued_at"
 LISTED_MAX: Final = 1000
@@ -128,9 +129,10 @@ async def _facts(calls: PersonaCalls, user: str, limit: int) -> list[model.Liste
 
 
 class MemoryApi:
-    def __init__(self, routes: RouteCaller, catalog: Catalog, budget_bytes: int) -> None:
+    def __init__(self, routes: RouteCaller, pipeline: Pipeline, budget_bytes: int) -> None:
         self._routes = routes
-        self._catalog = catalog
+        self._pipeline = pipeline
+        self._catalog = pipeline.catalog
         self._budget_bytes = budget_bytes
 
     async def _persona(self, call: Call, user: str) -> str:
@@ -185,7 +187,7 @@ class MemoryApi:
 
     async def pin(self, call: Call, pin: model.NewPin) -> model.ListedFact:
         calls, user = await self._authorize(call)
-        return await _pin(calls, user, pin)
+        return await _pin(calls, user, replace(pin, content=await self._pipeline.screen_text(user, pin.content)))
 
     async def repetitions(self, call: Call, search: model.RepetitionSearch) -> model.Repetitions:
         calls, user = await self._authorize(call)
@@ -193,6 +195,8 @@ class MemoryApi:
 
     async def forget(self, call: Call, what: model.Forgetting) -> model.Forgotten:
         calls, user = await self._authorize(call)
+        if what.replacement is not None:
+            what = replace(what, replacement=await self._pipeline.screen_text(user, what.replacement))
         if what.fact:
             return await _forget_fact(calls, user, what.fact, what.replacement)
         if what.story:

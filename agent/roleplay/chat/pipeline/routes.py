@@ -105,8 +105,7 @@ class PromptRoutes:
             return replace(request, messages=(await self._pipeline.screen(request.user, request.messages)).messages)
         if not (request.question and self._pipeline.is_moderated):
             return request
-        screened = await self._pipeline.screen(request.user, [{"role": USER, "content": request.question}])
-        return replace(request, question=screened.messages[0]["content"])
+        return replace(request, question=await self._pipeline.screen_text(request.user, request.question))
 
     async def _admit(self, call: Call, request: TurnRequest) -> Admitted:
         if request.messages:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from agent.roleplay.chat.characters.catalog import Catalog
+from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.personas.context_model import MEMORY_BYTES, Context
 from agent.roleplay.chat.personas.model import Payload
 from agent.roleplay.chat.pipeline.moderation import Moderation, Screened
@@ -55,6 +56,11 @@ class Pipeline:
         if self._moderation is None or not self.is_moderated:
             return Screened(messages, [])
         return await self._moderation.transcript(user, messages)
+
+    async def screen_text(self, user: str, text: str) -> str:
+        """Raises ApiError."""
+        screened = await self.screen(user, [{"role": USER, "content": text}])
+        return str(screened.messages[0]["content"])
 
     async def admit(self, persona: str, request: TurnRequest, draft: Draft, *, has_whole_chat: bool = False) -> Admitted:
         """`has_whole_chat` means that the caller sends the earlier turns itself. Raises ApiError."""

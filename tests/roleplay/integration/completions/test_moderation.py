@@ -11,6 +11,7 @@ from pilotfish import Sidecar, SidecarError
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
 from tests.harness.proxy.upstream import Upstream, response
+from tests.harness.wait import wait_until
 from tests.proxy.integration.plugins.test_docs import RECIPES
 
 pytestmark = pytest.mark.xdist_group("moderation")
@@ -177,3 +178,40 @@ def test_recalled_text_that_the_provider_refuses_locks_nobody_out(rig):
     texts = ["Tell me a recipe.", "Tell me a recipe.", "Another recipe, please."]
     assert [rig.send(user(text), chat="inn").status_code for text in texts] == [400, 200, 200]
     assert rig.stored() == [[texts[1], "Aye, traveller.", texts[2], "Aye, traveller."]]
+
+
+def test_a_tools_result_that_the_provider_refuses_ends_no_chat(rig):
+    call = {"id": "c1", "type": "function", "function": {"name": "search", "arguments": "{}"}}
+    rig.mira.add_message(f"{rig.user}/inn", rig.user, "Look it up.")
+    rig.mira.add_message(f"{rig.user}/inn", "mira", payload={"role": "assistant", "content": None, "tool_calls": [call]}, user=rig.user)
+    assert rig.send({"role": "tool", "tool_call_id": "c1", "content": BLOCKED}, chat="inn").status_code == 400
+    assert rig.send(user("Never mind."), chat="inn").status_code == 200
+    assert rig.stored() == [["Look it up.", "", "Never mind.", "Aye, traveller."]]
+
+
+def test_the_memory_page_stores_only_moderated_text(rig):
+    def post(action, **body):
+        return rig.http.post(f"memory/mira/{action}", params={"user": rig.user}, json=body)
+
+    assert post("pin", content=FLAGGED).status_code == 403
+    fact = post("pin", content="I am ann@example.com").json()["id"]
+    assert post("forget", fact=fact, replacement=FLAGGED).status_code == 403
+    assert [one.content for one in rig.mira.recall(user=rig.user)] == ["I am [email]"]
+    assert post("forget", fact=fact, replacement="Write to bo@example.com").status_code == 200
+    assert [one.content for one in rig.mira.recall(user=rig.user)] == ["Write to [email]"]
+
+
+@pytest.mark.parametrize("reply", [FLAGGED, BLOCKED], ids=["plugin", "provider"])
+def test_a_summary_goes_on_after_a_stretch_that_is_refused(rig, reply):
+    rig.model.replies.clear()
+    with Sidecar(rig.http.base_url.netloc.decode(), timeout_s=60) as sidecar:
+        bard = sidecar.persona(f"bard-{rig.user}")
+        bard.set_character(prompt="You are a bard.", summarize=True, window_tokens=500)
+
+        def play(answer="Aye."):
+            with bard.turn(rig.user, "The caravan follows the river road. " * 8, conversation=f"{rig.user}/inn") as turn:
+                turn.reply.write(answer)
+            return turn.messages[-1]["content"]
+
+        play(reply)
+        wait_until(lambda: "Reply " in play().partition("The story so far")[2], "a summary")
