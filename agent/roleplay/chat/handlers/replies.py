@@ -130,6 +130,10 @@ class ReplyApi:
         """Add the usage that an application reports to its user's ledger. A repeated end finds that usage stored."""
         is_new = metadata.get(model.USAGE) != before.version.metadata.get(model.USAGE)
         user = min(before.entries, key=Entry.order).subject
+        requester = before.version.metadata.get(model.REQUESTED_BY)
+        may_be_forged = token_user(call.plan) or call.plan.text("conversation").startswith(f"{user}/")
+        if isinstance(requester, str) and not may_be_forged:
+            user = requester
         has_user = user not in ("", persona_name(call)) and "/" not in user and user != before.author
         if self._charge is not None and is_new and has_user and not call.plan.flag("charged"):
             await self._charge(user, metadata, before.version.time, call.plan.timeout_s / 2)

@@ -20,6 +20,8 @@ GENERATED_BY: Final = "generated_by"
 """The metadata key that names the model of a reply that the completions endpoint has relayed."""
 USAGE: Final = "usage"
 """The metadata key of a reply's tokens."""
+REQUESTED_BY: Final = "requested_by"
+"""The metadata key of the user who regenerates a reply in a shared conversation, until its end. The message stays its first user's."""
 TOLD: Final = "told"
 """The metadata key of the IDs of what a reply's prompt had."""
 TOLD_BYTES_MAX: Final = 8 * 1024

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from agent.roleplay.chat.conversations import lines
 from agent.roleplay.chat.conversations.stored_message import StoredMessage
-from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport, NewMessage
+from agent.roleplay.chat.personas.model import REQUESTED_BY, ImportedMessage, MessageImport, NewMessage
 from agent.roleplay.chat.turns import writer
 from agent.roleplay.chat.turns.calls import PersonaCalls
 from agent.roleplay.chat.turns.model import OpenReply, TurnRequest
@@ -104,11 +104,14 @@ class Question:
     async def store(self, place: Place) -> OpenReply:
         request = self._request
         reply = self._reply_at(place)
+        opened = writer.opened(reply)
+        if request.shared and place.replaced is not None:
+            reply = replace(reply, metadata={**opened.metadata, REQUESTED_BY: request.user})
         if request.question is not None and place.question is None:
             await self._store_both(request.question, reply, place.edited)
         elif not place.is_opened:
             await self._calls.add_reply(reply)
-        return writer.opened(reply)
+        return opened
 
     def _reply_at(self, place: Place) -> NewMessage:
         """A branch in a shared conversation would hide the other users' messages."""

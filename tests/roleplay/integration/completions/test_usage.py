@@ -188,6 +188,16 @@ def test_an_applications_own_call_counts_once(sidecar, usage, tokens):
     assert [(row.model, row.calls, row.input_tokens, row.output_tokens) for row in sidecar.usage(user)] == [("own", 1, *tokens)]
 
 
+def test_a_regeneration_in_a_group_counts_for_the_user_who_asks_for_it(sidecar):
+    mira = sidecar.persona("mira")
+    for user, text, tokens in (("pia", "Hello", 5), ("quin", None, 7)):
+        with mira.turn(user, text, conversation="square", shared=True, regenerate=text is None) as turn:
+            turn.reply.write("Aye.")
+            turn.reply.finish(metadata={"usage": {"prompt_tokens": tokens, "completion_tokens": 1}})
+    assert [[row.input_tokens for row in sidecar.usage(user)] for user in ("pia", "quin")] == [[5], [7]]
+    assert "requested_by" not in mira.history("square")[-1].metadata
+
+
 def test_a_turn_without_reported_usage_is_estimated(sidecar):
     with sidecar.persona("mira").turn("di", "Hello") as turn:
         turn.reply.write("12345678")
