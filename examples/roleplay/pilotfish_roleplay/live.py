@@ -39,7 +39,7 @@ async def _play(socket: web.WebSocketResponse, services: Services, account: Acco
         room.set_presence({"id": account.id, "name": account.name})  # presence is not stored
         senders = [
             group.create_task(_send_room(socket, room, account)),
-            group.create_task(_send_overview(socket, services)),
+            group.create_task(_send_overview(socket, services, account)),
             group.create_task(_close_when_erased(socket, services, account)),
         ]
         async for message in socket:
@@ -62,10 +62,10 @@ async def _send_room(socket: web.WebSocketResponse, room: Room, account: Account
         await socket.send_json({"room": {"players": players, "tunes": TUNES, "tune": room.map("scene").get("tune", TUNES[0])}})
 
 
-async def _send_overview(socket: web.WebSocketResponse, services: Services) -> None:
+async def _send_overview(socket: web.WebSocketResponse, services: Services, account: Account) -> None:
     sent: dict[str, Any] = {}
     while True:
-        if (overview := await services.overview()) != sent:
+        if (overview := await services.overview(account)) != sent:
             await socket.send_json(sent := overview)
         await asyncio.sleep(REFRESH_S)
 

@@ -109,7 +109,7 @@ class Replies:
             )
 
     async def react(self, content: str) -> None:
-        """The mood of the common room is everyone's. What a player says in private changes only the mood towards them."""
+        """The mood of the common room is in everyone's prompts. What a player says in private changes only the mood towards them."""
         if self._persona.name == HOST and (emotions := reactions_to(content)):
             await self._persona.feel(emotions, user=... if self._is_group else self._account.id, half_life_s=MOOD_HALF_LIFE_S)
 

@@ -50,7 +50,11 @@ const views = {
     if (!$("#music").length) $("#music").append(...tunes.map((name) => new Option(name)));
     $("#music").value = tune;
   },
-  emotions: (levels) => showList("#emotions", Object.entries(levels).sort().map(([name, level]) => `${name} ${Math.round(level * 100)}%`)),
+  moods(moods) {
+    for (const [place, levels] of Object.entries(moods)) {
+      showList(`#${place}-mood`, Object.entries(levels).sort().map(([name, level]) => `${name} ${Math.round(level * 100)}%`));
+    }
+  },
   regions({ own, connected, lost }) {
     if (lost.length) showStatus(`Region ${own}: cut off from ${lost.join(", ")}`, "warning");
     else showStatus(connected.length ? `Region ${own}: connected to ${connected.join(", ")}` : "Online");

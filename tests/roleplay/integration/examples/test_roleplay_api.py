@@ -3,6 +3,7 @@
 import ast
 import base64
 import io
+import itertools
 import json
 import struct
 import sys
@@ -287,6 +288,29 @@ def test_two_replicas_do_not_spend_the_same_gold(tmp_path, other):
 @pytest.mark.parametrize("body", [b"", b"[]", b'{"name": 7}', b'{"name": " "}', b'{"name": "\\ud800"}', b'{"name": "%b"}' % (b"x" * 31)])
 def test_bad_names_get_400(sign_up, body):
     assert sign_up().post("account", content=body).status_code == 400
+
+
+def shown_moods(player, address):
+    with connect(f"ws://{address}/api/live", proxy=None, open_timeout=60) as tab:
+        tab.send(player.headers["Authorization"].split()[1])
+        return next(pushed["moods"] for pushed in iter(lambda: json.loads(tab.recv(60)), None) if "moods" in pushed)
+
+
+def test_a_player_sees_the_moods_of_their_prompts_and_private_words_change_no_others(sign_up, address, prompts):
+    def prompted_mood(player, conversation):
+        reply(player, say(player, "Good evening", conversation))
+        line = prompts[-1][-1]["content"].partition("Your mood: ")[2].partition("\n")[0]
+        return {name: float(level) for name, level in map(str.split, filter(None, line.split(", ")))}
+
+    ann, bo = sign_up(), sign_up("Bo")
+    say(bo, "A song!", "common")
+    say(ann, "A dragon!")
+    say(ann, "I have gold")
+    wait_until(lambda: "joy" in shown_moods(bo, address)["common"], "the common room's mood")
+    for player, conversation in itertools.product((ann, bo), ("common", "private")):
+        mood = prompted_mood(player, conversation)
+        assert shown_moods(player, address)[conversation] == pytest.approx(mood, abs=0.03)
+        assert ("fear" in mood) == (player is ann and conversation == "private")
 
 
 def test_erasure_closes_the_players_other_tabs(sign_up, address):

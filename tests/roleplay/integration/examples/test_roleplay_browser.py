@@ -18,6 +18,15 @@ def barrels(tab):
     return tab.text("#story").count("That is barrel")
 
 
+def feels_joy(tab, percent):
+    """A mood fades while the test runs, by about a tenth in ten minutes."""
+
+    def shown():
+        return int(tab.text("#common-mood").partition("joy ")[2].partition("%")[0] or 0)
+
+    wait_until(lambda: 0.85 * percent <= shown() <= percent, f"joy of {percent}%")
+
+
 def see_a_reply_across_a_reload(writer, other):
     type_line(writer, "Count the barrels")
     click(writer, "Say")
@@ -135,13 +144,15 @@ def test_two_players_in_two_regions(tmp_path):
         say(eu, "I bring gold", "my attention, Ranger")
         say(us, "Shall I sing a song?", "Sing, Bard")
         us.evaluate("music.value = 'A reel'; music.onchange()")
-        eu.shows("body", "cut off from us", "joy 20%")
-        us.shows("body", "cut off from eu", "joy 30%", "7 gold")
+        eu.shows("body", "cut off from us")
+        feels_joy(eu, 20)
+        us.shows("body", "cut off from eu", "7 gold")
+        feels_joy(us, 30)
         assert "song" not in eu.text("#story") and "gold" not in us.text("#story")
 
         click(control, "Heal the link")
         for tab in (eu, us):
-            tab.shows("aside", "joy 50%")
+            feels_joy(tab, 50)
         wait_until(lambda: lines(eu) == lines(us) and len(lines(eu)) == 6, "the same story in both regions")
         wait_until(lambda: eu.evaluate("music.value") == "A reel", "the room's state")
 
