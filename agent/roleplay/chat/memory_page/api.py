@@ -15,7 +15,7 @@ from agent.roleplay.chat.conversations.stored_message import StoredMessage
 from agent.roleplay.chat.memory_page import model
 from agent.roleplay.chat.memory_page.repetitions import RepetitionFinder
 from agent.roleplay.chat.personas import stories
-from agent.roleplay.chat.personas.context_model import Context, ContextQuery
+from agent.roleplay.chat.personas.context_model import Context, ContextQuery, Fact
 from agent.roleplay.chat.personas.model import ConversationEdit, MemorySelection, NewMemory, RecallQuery
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.transcripts.messages import KeptMessage
@@ -87,8 +87,14 @@ def _stored_texts(message: StoredMessage) -> list[str]:
     return list(dict.fromkeys(filter(None, texts)))
 
 
+def _part_texts(message: StoredMessage) -> list[str]:
+    """A model's reasoning often restates what the user has said, even where its reply does not."""
+    texts = (part.get("text") for version in message.versions() for part in version.parts or ())
+    return list(dict.fromkeys(text for text in texts if isinstance(text, str) and text))
+
+
 def _listed_message(message: StoredMessage) -> model.ListedMessage:
-    return model.ListedMessage(message.id, message.author, message.time, _stored_texts(message))
+    return model.ListedMessage(message.id, message.author, message.time, _stored_texts(message) + _part_texts(message))
 
 
 def _listed_fact(memory: _Memory) -> model.ListedFact:
@@ -96,7 +102,7 @@ def _listed_fact(memory: _Memory) -> model.ListedFact:
 
 
 def _is_forgotten(message: StoredMessage) -> bool:
-    return not any(version.content or version.payload for version in message.versions())
+    return not any(version.content or version.payload or version.parts for version in message.versions())
 
 
 def _check_own(user: str, conversation: str) -> None:
@@ -174,7 +180,9 @@ class MemoryApi:
         reach: stories.Reach = "all" if character is not None and character.remembers == "all" else "story"
         query = ContextQuery(user, asked.question, self._budget_bytes, story=asked.story, remember=reach)
         context = await calls.query(Context, "context.gather", query)
-        return model.Recollection(context.memories, context.passages)
+        pins = [Fact(pin.id, pin.content, pin.time) for pin in context.pins if not pin.is_lore]
+        pinned = {pin.id for pin in pins}
+        return model.Recollection(pins + [fact for fact in context.memories if fact.id not in pinned], context.passages)
 
     async def messages(self, call: Call, chat: model.ChatSelection) -> model.StoredMessages:
         """Recall never finds hidden text, so this list is the user's way to forget it."""

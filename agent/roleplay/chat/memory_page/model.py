@@ -49,7 +49,7 @@ class ListedMessage(Struct, frozen=True):
     author: str
     time: float
     texts: list[str]
-    """Every text that is stored for it, also those that the history no longer shows. Empty for an attachment or a tool call alone."""
+    """Every text that is stored for it, also reasoning and hidden text. Empty for an attachment or a tool call alone."""
 
 
 class StoredMessages(Struct, frozen=True):
@@ -66,6 +66,7 @@ class MemoryQuestion(Struct, frozen=True, forbid_unknown_fields=True):
 
 class Recollection(Struct, frozen=True):
     facts: list[Fact]
+    """The pinned ones come first, whatever the question."""
     passages: list[Passage]
 
 

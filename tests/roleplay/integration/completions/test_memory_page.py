@@ -137,6 +137,21 @@ def test_messages_dropped_far_back_are_recalled_only_in_other_chats_until_forgot
     assert "Harbour" not in model.recalled
 
 
+def test_a_question_shows_each_pinned_fact_that_its_prompt_has(agent, sidecar, model):
+    ann = User(agent, sidecar)
+    key = managing_key(sidecar, ann)
+    facts = [f"Has visited town {number}." for number in range(12)]
+    for fact in facts:
+        request(agent, key, "pin", {"content": fact})
+    request(agent, key, "pin", {"content": "Wears a fur coat.", "story": "winter"})
+    lore = ann.persona.remember("The inn is haunted.", lore=True, importance=1)
+    ann.say([], "Hello.")
+    shown = request(agent, key, "recall", {"question": "Hello."}).json()["facts"]
+    ann.persona.forget(lore)
+    assert sorted(one["content"] for one in shown) == sorted(facts)
+    assert all(fact in model.recalled for fact in facts)
+
+
 def test_forgetting_a_missing_chat_is_not_acknowledged(agent, sidecar):
     ann = User(agent, sidecar)
     ann.say([], "Hello.")

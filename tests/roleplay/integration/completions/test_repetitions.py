@@ -54,6 +54,22 @@ def test_a_correction_finds_the_old_value_in_facts_and_hidden_versions(agent, si
     assert facts == {("Astrid likes horses", ""), ("My daughter is called Ingrid", "winter")}
 
 
+@pytest.mark.parametrize("answer", [["I see."], []])
+def test_a_replys_reasoning_is_searched_and_forgotten(agent, sidecar, answer):
+    ann = User(agent, sidecar)
+    key, chat = managing_key(sidecar, ann), f"{ann.name}/inn"
+    with ann.persona.turn(ann.name, "I have diabetes.", conversation=chat) as turn:
+        turn.reply.write_reasoning("She has diabetes.")
+        for text in answer:
+            turn.reply.write(text)
+    question, reply = ann.persona.history(chat)
+    forgotten = request(agent, key, "forget", {"conversation": chat, "message": question.id}).json()
+    assert texts_of(forgotten["repetitions"]) == {*answer, "She has diabetes."}
+    assert "diabetes" in request(agent, key, "messages", {"conversation": chat}).text
+    request(agent, key, "forget", {"conversation": chat, "message": reply.id})
+    assert "diabetes" not in str(sidecar.documents.export(ann.name))
+
+
 @pytest.mark.parametrize("body", [{"story": "winter", "replacement": "Is tall"}, {"fact": "one", "replacement": " "}])
 def test_only_a_fact_or_a_passage_takes_a_replacement(agent, sidecar, body):
     assert request(agent, managing_key(sidecar, User(agent, sidecar)), "forget", body).status_code == 400
@@ -120,6 +136,28 @@ def test_the_page_leaves_no_old_words_in_the_prompt(agent, sidecar, model, width
         submit("fact", "I like tea")
         browser.shows("#status", "Check your connection")
         assert browser.evaluate("document.querySelector('#fact').value") == "I like tea" and not browser.problems
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(chromium() is None, reason="Chromium is not installed")
+def test_deleting_a_chat_or_story_leaves_the_other_repetitions_listed(agent, sidecar):
+    ann = User(agent, sidecar)
+    ann.persona.remember("Lives in Oslo", user=ann.name)
+    for model_name, text in (("mira", "Oslo is cold"), ("mira/winter", "Oslo is dark"), ("mira/summer", "Oslo is green")):
+        ann.say([], text, model=model_name)
+    with Browser() as browser:
+        browser.open(f"http://{agent.addresses['rooms'][0]}/v1/memory-page")
+        wait_until(lambda: browser.evaluate("document.readyState") == "complete" and browser.text("h1"), "the page to load")
+        browser.evaluate(f"window.confirm = () => true; key.value = {managing_key(sidecar, ann)!r}; key.form.requestSubmit()")
+        browser.press("#facts .danger")
+        browser.shows("#status", "Forgotten here, but")
+        browser.press("#chats .danger")
+        browser.shows("#status", "Forgotten here, but")
+        assert "cold" not in browser.shows("#echoes", "dark", "green")
+        browser.evaluate("story.value = 'winter'; story.dispatchEvent(new Event('change'))")
+        browser.press("#forget-story")
+        browser.shows("#status", "Forgotten here, but")
+        assert "dark" not in browser.shows("#echoes", "green")
 
 
 @pytest.mark.slow

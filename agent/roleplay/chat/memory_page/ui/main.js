@@ -7,7 +7,7 @@ const UNREACHABLE = "the server cannot be reached. Check your connection, and tr
 const element = (id) => document.getElementById(id);
 let key = "";
 let openChat = null;
-const echoes = new Map(); // the rows of the passages that may repeat a forgotten text
+const echoes = new Map(); // the facts and passages that may repeat a forgotten text
 let overview = { user: "", chats: [], facts: [] };
 
 async function request(path, body) {
@@ -51,28 +51,34 @@ function reporting(handle) {
 async function allRepetitions(first) {
   const pages = [first];
   while (pages.at(-1).rest) pages.push(await memory("repetitions", pages.at(-1).rest));
-  const facts = pages.flatMap((page) => page.facts).map((fact) => ({ what: { fact: fact.id }, row: factItem(fact) }));
+  const facts = pages.flatMap((page) => page.facts).map((fact) => ({ what: { fact: fact.id }, story: fact.story, row: factItem(fact) }));
   const messages = pages.flatMap((page) => page.messages).map(({ conversation, message }) => ({
     what: { conversation, message: message.id },
+    story: overview.chats.find((chat) => chat.conversation === conversation)?.story,
     row: storedItem(conversation, message),
   }));
   return [...facts, ...messages];
 }
 
 function showEchoes() {
-  element("echoes").replaceChildren(...echoes.values());
+  element("echoes").replaceChildren(...[...echoes.values()].map(({ row }) => row));
   element("repeated").hidden = !echoes.size;
+}
+
+/** Those in other chats and stories are still stored. */
+function dropEchoesIn({ conversation, story: name }) {
+  for (const [id, echo] of echoes) if (name ? echo.story === name : echo.what.conversation === conversation) echoes.delete(id);
 }
 
 /** A reply often says again what the user has told the character. Such passages stay listed until they are forgotten too. */
 async function remove(what, replacement) {
   const { repetitions } = await memory("forget", { ...what, replacement });
   const wasEcho = echoes.delete(keyOf(what));
-  if (!repetitions) echoes.clear(); // a whole chat or story has gone
+  if (!repetitions) dropEchoesIn(what); // a whole chat or story has gone
   showEchoes();
   const done = replacement ? "Corrected" : "Forgotten";
   try {
-    if (repetitions && !wasEcho) for (const found of await allRepetitions(repetitions)) echoes.set(keyOf(found.what), found.row);
+    if (repetitions && !wasEcho) for (const found of await allRepetitions(repetitions)) echoes.set(keyOf(found.what), found);
     await refresh();
   } catch (error) {
     element("status").textContent = `${done} here, but other passages may repeat it, and could not be checked: ${error.message}`;
