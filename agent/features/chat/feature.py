@@ -73,6 +73,7 @@ class ChatFeature(Feature):
         moderation = self._moderation(config.upstream)
         messages = NewMessages(moderation)
         routes.fronts |= {"conversations.add_message": messages.add, "conversations.import_messages": messages.add_batch}
+        routes.fronts["personas.remember"] = messages.remember
         prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, ledger, moderation)), agent.settings.chat.time_zone)
         routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
 

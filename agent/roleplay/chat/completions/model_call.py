@@ -188,13 +188,15 @@ class _Attempt:
         return encode({**fields, "model": turn.character.model, "messages": turn.prompt.messages})
 
     async def try_without_recall(self) -> bool:
-        """After a refusal of the prompt's content. Returns whether to send the user's message once more."""
+        """After a refusal of the prompt's content. Returns whether to call again without the block, or next without the stored turns."""
         turn = self.turn
-        if not turn.prompt.quotes or not await turn.refusals.may_blame_recall(turn.request.messages):
+        refused = turn.prompt
+        if not (refused.quotes or refused.turns) or not await turn.refusals.may_blame_recall(turn.request.messages):
             return False
         turn.suspects_recall = True
-        turn.assemble(turn.draft._replace(is_plain=True))
-        return True
+        window = turn.draft.window if refused.quotes else turn.draft.window._replace(history_bytes=0)
+        turn.assemble(turn.draft._replace(is_plain=True, window=window))
+        return turn.prompt.messages != refused.messages
 
     def adjust(self, status: int, error: bytes) -> bool:
         """Returns whether another attempt may succeed. Some servers report an overflow with the status 200, as their first event."""

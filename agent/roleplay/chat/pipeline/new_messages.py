@@ -1,4 +1,4 @@
-"""Moderates the messages that an application or a page stores itself, before a turn answers them. The SDKs' adapters work that way."""
+"""Moderates the messages and memories that an application or a page stores itself, before they enter a prompt."""
 
 import time
 from typing import Final
@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from agent.documents.interface.routes import Forward, Reply
 from agent.roleplay.chat.conversations.lines import USER
-from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport, NewMessage
+from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport, NewMemory, NewMessage
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
 from agent.runtime.api.call import Call
@@ -17,6 +17,7 @@ NEW_S: Final = 600.0
 """An imported message that is older than this is history, and no refusal may stop its import."""
 _MESSAGE: Final = Decoder(NewMessage)
 _IMPORT: Final = Decoder(MessageImport)
+_MEMORY: Final = Decoder(NewMemory)
 
 
 def _is_users(message: NewMessage | ImportedMessage, user: str | None, persona: str) -> bool:
@@ -40,6 +41,14 @@ class NewMessages:
             if _is_users(message, message.user, persona_name(call)):
                 return await forward(encode(await self._checked(message)), {})
         return await forward(call.body, {})
+
+    async def remember(self, call: Call, forward: Forward) -> Reply:
+        """One refused memory would cost each later prompt its whole recalled block. Lore is the application's own text."""
+        if not self._moderation.is_active or call.plan.flag("lore"):
+            return await forward(call.body, {})
+        memory = call.read_body(_MEMORY)
+        (content,) = await self._moderation.rewritten(memory.user or "", [memory.content])
+        return await forward(call.body if content == memory.content else encode(replace(memory, content=content)), {})
 
     async def add_batch(self, call: Call, forward: Forward) -> Reply:
         if not self._moderation.is_active:

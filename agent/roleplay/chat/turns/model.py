@@ -49,7 +49,7 @@ class TurnRequest(PromptOptions, frozen=True, forbid_unknown_fields=True, omit_d
     messages: Annotated[list[dict[str, Any]], Meta(max_length=TRANSCRIPT_MESSAGES_MAX)] = field(default_factory=list)
     """A chat client's whole prompt, in OpenAI's format. The agent finds the chat that it continues, and stores what is new."""
     conversation: Annotated[str, Meta(max_length=200, pattern=r"^[^\x00]*$")] = ""
-    """It starts with `USER/`, unless it is `shared`. Empty: the chat that `messages` continue, or else a new one."""
+    """It starts with `USER/`, or is `shared` and has no slash. Empty: the chat that `messages` continue, or else a new one."""
     story: StoryName = ""
     """The story of a new chat. A named `conversation` tells its own."""
     remember: Reach | None = None
@@ -85,8 +85,9 @@ class TurnRequest(PromptOptions, frozen=True, forbid_unknown_fields=True, omit_d
         self._check_place()
         if "/" in self.user:
             raise ValueError("`user` must not have a slash")
-        if self.conversation and not (self.shared or self.conversation.startswith(f"{self.user}/")):
-            raise ValueError("`conversation` must start with the user's ID and a slash, unless it is `shared`")
+        is_group = self.shared and "/" not in self.conversation  # a name with a slash is some user's private chat
+        if self.conversation and not (is_group or self.conversation.startswith(f"{self.user}/")):
+            raise ValueError("`conversation` must start with the user's ID and a slash, or be `shared` and have no slash")
         if self.conversation and self.story not in ("", story_of(self.conversation)):
             raise ValueError("`conversation` must start with `USER/story:STORY/`")
 

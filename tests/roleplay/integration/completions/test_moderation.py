@@ -180,6 +180,21 @@ def test_recalled_text_that_the_provider_refuses_locks_nobody_out(rig):
     assert rig.stored() == [[texts[1], "Aye, traveller.", texts[2], "Aye, traveller."]]
 
 
+def test_an_earlier_reply_that_the_provider_refuses_ends_no_chat(rig):
+    rig.mira.add_message(f"{rig.user}/inn", rig.user, "Go on.")
+    rig.mira.add_message(f"{rig.user}/inn", "mira", "A gruesome end.", user=rig.user)
+    assert [rig.send(user(text), chat="inn").status_code for text in ("Oh.", "Oh.", "Farewell.")] == [400, 200, 200]
+    assert rig.stored() == [["Go on.", "A gruesome end.", "Oh.", "Aye, traveller.", "Farewell.", "Aye, traveller."]]
+
+
+def test_a_users_memories_are_moderated_before_they_can_cost_a_prompt_its_pins(rig):
+    rig.mira.remember("Writes to ann@example.com", user=rig.user, importance=1)
+    with pytest.raises(SidecarError) as refusal:
+        rig.mira.remember(FLAGGED, user=rig.user, importance=1)
+    assert refusal.value.code == "refused"
+    assert [one.content for one in rig.mira.context(rig.user, "Hello").pins] == ["Writes to [email]"]
+
+
 def test_a_tools_result_that_the_provider_refuses_ends_no_chat(rig):
     call = {"id": "c1", "type": "function", "function": {"name": "search", "arguments": "{}"}}
     rig.mira.add_message(f"{rig.user}/inn", rig.user, "Look it up.")

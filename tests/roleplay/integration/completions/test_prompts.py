@@ -261,6 +261,14 @@ def test_a_shared_turn_has_each_speakers_name_and_nothing_private(sidecar, tove,
     assert [one.author for one in tove.history(scene)[-5:]] == ["ann", tove.name, "ann", oren.name, tove.name]
 
 
+def test_no_shared_turn_enters_another_users_private_chat(tove):
+    say(tove, "My secret.")
+    with pytest.raises(InvalidRequest, match="no slash"):
+        say(tove, "Hello", user="bo", conversation="ann/inn", shared=True)
+    with pytest.raises(InvalidRequest, match="no slash"):
+        tove.context("bo", "Hello", conversation="ann/inn", shared=True)
+
+
 def test_a_conversation_is_shared_only_if_the_caller_says_so(tove):
     tove.add_message("bo/inn", "bo", "My secret")
     with pytest.raises(InvalidRequest, match="shared"):
