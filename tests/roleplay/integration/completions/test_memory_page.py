@@ -9,7 +9,7 @@ from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import BREAK, ScriptedModel
-from tests.harness.process.browser import Browser
+from tests.harness.process.browser import Browser, chromium
 from tests.harness.wait import wait_until
 from tests.roleplay.integration.completions.test_smoke_completions import User, model_says, user_says
 
@@ -166,6 +166,7 @@ def test_a_pin_that_no_chat_could_use_is_refused(agent, sidecar, pin):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(chromium() is None, reason="Chromium is not installed")
 def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
     ann = User(agent, sidecar)
     ann.say([], "My address is 12 Harbour Lane. <img src=x onerror=alert(1)>")
@@ -224,6 +225,8 @@ def test_the_page_works_at_a_phones_width(agent, sidecar, model, tmp_path):
         assert not browser.problems
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(chromium() is None, reason="Chromium is not installed")
 @pytest.mark.parametrize("width", [390, 1280])
 def test_the_page_offers_the_replies_that_repeat_a_fact_and_corrects_one(agent, sidecar, width):
     ann = User(agent, sidecar)
