@@ -37,6 +37,8 @@ class EndpointStatus(TypedDict):
     cost: float
     requests: Count
     failures: Count
+    consecutive_failures: NotRequired[Count]
+    """Since its last success."""
 
 
 class RouteBreaker(TypedDict):

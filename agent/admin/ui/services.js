@@ -25,7 +25,15 @@ function card(service, clustered) {
       : h("p", { class: "note" }, "No endpoints."));
 }
 
+const FAILING_AFTER = 5;
+
+/** An endpoint that is not ejected, such as a service's only one, can still fail every request. */
+export function isFailing(row) {
+  return row.condition === "usable" && row.breaker === "closed" && row.consecutive_failures >= FAILING_AFTER;
+}
+
 function condition(row) {
+  if (isFailing(row)) return [`failed ${count(row.consecutive_failures)} in a row`, "bad"];
   if (row.condition === "usable" && row.breaker === "half-open") return ["will probe on the next request", "warn"];
   const label = row.condition === "ejected" ? `ejected ${row.ejected_for_s.toFixed(0)} s` : row.condition;
   return [label, row.condition === "usable" ? "good" : row.condition === "throttled" ? "warn" : "bad"];

@@ -3,6 +3,7 @@
 import { dependencies } from "./dependencies.js";
 import { h, sparkline } from "./dom.js";
 import { count, median, ms, percent, plural } from "./format.js";
+import { isFailing } from "./services.js";
 
 const KEPT = 60;
 
@@ -39,7 +40,9 @@ export class Summary {
     const breakers = guards.filter((one) => one.breaker === "open").length;
     const probing = [...guards, ...endpoints].filter((one) => one.breaker === "half-open").length;
     const empty = view.services.filter((service) => !service.endpoints.length).length;
+    const erring = endpoints.filter(isFailing).length;
     const faults = [
+      erring > 0 && `${count(erring)} failing`,
       endpoints.length > usable && `${count(endpoints.length - usable)} unavailable`,
       breakers > 0 && plural(breakers, "open breaker"),
       probing > 0 && `${plural(probing, "breaker")} awaiting a probe`,
@@ -54,7 +57,7 @@ export class Summary {
     }
     found.push(tile("egress requests/s", this.rates.length ? count(this.rates.at(-1)) : "–", `ingress: ${count(this.ingress)}/s, ${count(status.in_flight)} in flight`, "plain", this.rates));
     found.push(tile("hit ratio", percent(asked ? hits / asked : null), view.clustered ? "of all members' caches" : "of this agent's cache", "plain"));
-    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, faults.join(", ") || (usable ? "all available" : "none configured"), endpoints.length > usable || breakers ? "bad" : probing ? "warn" : usable && !empty ? "good" : "plain"));
+    found.push(tile("endpoints usable", `${count(usable)} of ${count(endpoints.length)}`, faults.join(", ") || (usable ? "all available" : "none configured"), endpoints.length > usable || breakers || erring ? "bad" : probing ? "warn" : usable && !empty ? "good" : "plain"));
     const needed = dependencies(status);
     const down = needed.filter((one) => !one.is_up).map((one) => one.name);
     if (needed.length) {

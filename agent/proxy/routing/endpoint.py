@@ -477,6 +477,7 @@ class Endpoint:
             "cost": round(self.cost(now), 6),
             "requests": self.requests,
             "failures": self.failures,
+            "consecutive_failures": self.consecutive_5xx,
         }
 
 

@@ -79,6 +79,20 @@ def test_a_breaker_whose_pause_has_ended_awaits_a_probe(browser):
             sees(browser, "#summary", "all available")
 
 
+def test_a_sole_endpoint_that_fails_every_request_is_not_shown_as_available(browser):
+    status = 500
+    with Upstream(lambda _: response("hi", status)) as upstream:
+        web = {"hosts": ["*"], "endpoints": [upstream.address]}
+        with AgentProcess({"services": {"web": web}}) as agent, RawClient(agent.egress) as client:
+            assert [client.get("/").status for _ in range(6)] == [500] * 6
+            open_page_of(browser, agent)
+            assert "all available" not in sees(browser, "#summary", "1 failing")
+            sees(browser, "#services", "failed 6 in a row")
+            status = 200
+            assert client.get("/").status == 200
+            sees(browser, "#summary", "all available")
+
+
 def test_an_ejected_endpoint_shows_in_both_consoles(browser):
     with ExitStack() as stack:
         upstreams = [stack.enter_context(Upstream(response("hi", status))) for status in (200, 200, 200, 500)]
