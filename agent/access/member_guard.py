@@ -20,7 +20,7 @@ from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.members import OnResponse, member_identity
 from agent.documents.replication.network import Broadcast
-from agent.documents.stored_names import REFUSED_MESSAGES
+from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES
 from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.framework.config import Settings
 from agent.roleplay.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
@@ -50,6 +50,8 @@ _SCENE_ENDPOINTS: Final = {f"{endpoint.method} /v1/{endpoint.path}": endpoint fo
 _OWN_CHARACTER: Final = re.compile(r"([^/]+)~[0-9a-f]{16}/")
 """The start of an ID that `characters.persona_of` has named."""
 _ANY_DOCUMENTS: Final = RequiredGrant("documents")
+_LEDGER: Final = re.compile(rb"%b/[^/]+/[0-9]{4}-[0-9]{2}" % MODEL_USAGE.encode())
+_WRITE_PERSONAS: Final = RequiredGrant("documents", "write", f"{PERSONAS}/".encode())
 
 
 class ApiRequest(NamedTuple):
@@ -254,6 +256,8 @@ class GrantGuard:
         for need in needs:
             if policy.allows(caller, need):
                 continue
+            if need.resource == "documents" and _LEDGER.fullmatch(need.name or b"") and policy.allows_part(caller, _WRITE_PERSONAS):
+                continue  # a turn with any persona checks its user's plan, and adds to the ledger
             other = equivalent(need)
             if other is None or not policy.allows(caller, other):
                 return other or need

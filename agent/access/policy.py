@@ -81,6 +81,12 @@ class Policy:
             return True
         return need.resource != "system" and may(caller.role, need.role)
 
+    def allows_part(self, caller: Caller, need: RequiredGrant) -> bool:
+        """Whether the caller has the grant for some of the names that start with `need.name`."""
+        prefixes = (grant.prefix.encode() for grant in self._grants_of(caller.name, caller.by))
+        names = [need.name, *(prefix for prefix in prefixes if prefix.startswith(need.name or b""))]
+        return any(self.allows(caller, need._replace(name=name)) for name in names)
+
     def require(self, caller: Caller, need: RequiredGrant) -> None:
         """Raises ApiError (401, 403)."""
         if self.allows(caller, need):

@@ -336,6 +336,7 @@ def test_responses_match_the_openapi_description(store):
         "post memories": {"content": "text", "user": "ann"},
         "post context": {"user": "ann", "query": "text", "bytes": 1000},
         "post turns": {"user": "ann", "question": "text", "bytes": 1000},
+        "post summary": {"conversation": "x", "before": "x", "bytes": 1000},
         "put character": {"prompt": "text"},
         "post forget": {"user": "ann"},
         "post emotions": {"changes": {"joy": 1}},

@@ -28,7 +28,7 @@ from agent.documents.forwarding.forwarder import Notification, Operation, Outcom
 from agent.documents.replication.network import Broadcast
 from agent.runtime.api.declaration import Api
 from agent.runtime.peers.transport import PeerTransport
-from pilotfish import AccessDenied
+from pilotfish import AccessDenied, PlanExceeded
 from tests.harness.access import send
 from tests.harness.agent import ROOT
 from tests.harness.cluster.mesh import KEY
@@ -131,6 +131,15 @@ def test_an_application_needs_only_the_grants_that_its_routes_declare(region):
         status, response = send(region.agents[GAME], "", line, body)
         assert status == 200, (line, response)
     assert refusals(region, "game") == before
+
+
+def test_only_an_application_with_a_persona_keeps_the_ledger(region):
+    body = {"model": "mira", "user": "cy", "messages": [{"role": "user", "content": "Hello"}]}
+    assert send(region.agents[GAME], "", "POST /v1/chat/completions", body)[0] == 200
+    with pytest.raises(PlanExceeded):
+        region.client(GAME).persona("mira").turn("cy", "Again", plan="10/month").__enter__()
+    for method in ("GET", "DELETE"):
+        assert send(region.agents[STRANGER], "", f"{method} /v1/documents/model-usage/cy/2027-01", None)[0] == 403
 
 
 def test_the_data_agent_records_which_workload_read_a_users_chat(region):

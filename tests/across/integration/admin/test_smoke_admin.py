@@ -93,6 +93,7 @@ CALLS: list[tuple[str, str, str, Any, int]] = [
     ("get", "/why/recent", "", None, 200),
     ("get", "/status", "", None, 200),
     ("get", "/plugins", "", None, 200),
+    ("get", "/callers", "", None, 200),
     ("post", "/reload", "", {}, 200),
     ("get", "/debug/loop", "", None, 200),
     ("get", "/debug/tasks", "", None, 200),
@@ -220,9 +221,9 @@ def test_metrics_match_the_catalog(agent: AgentProcess) -> None:
     wait_until(lambda: agent.metric("pilotfish_access_log_lines_total", result="written"), "the access log to be written")
     told = {sample.name for family in parse_prometheus(scrape(agent, "")[1]) for sample in family.samples}
     described = {sample for name in (*CATALOGUE, *PROCESS) for sample in sample_names(name)}
-    # These series appear only after a gRPC call or a plugin's own event, or inbound traffic.
-    rare = {"pilotfish_grpc_calls_total", "pilotfish_plugin_events_total"}
-    rare |= {name for name in described if name.startswith("pilotfish_inbound_")}
+    # These series appear only after a gRPC call or a plugin's own event, a denial, inbound traffic or that of a named route.
+    rare = {"pilotfish_grpc_calls_total", "pilotfish_plugin_events_total", "pilotfish_requests_denied_total"}
+    rare |= {name for name in described if name.startswith(("pilotfish_inbound_", "pilotfish_route_duration_"))}
     # Features that this agent does not enable have their own tests.
     enabled = definitions(spec for spec in FEATURES if spec.name == "prefetch")
     assert told | rare == {sample for name in (*enabled, *PROCESS) for sample in sample_names(name)}

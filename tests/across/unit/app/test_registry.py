@@ -70,6 +70,8 @@ SHARED_TYPES = {
     "agent.fleet.identity.callers",
     "agent.fleet.kubernetes.declared_probes",
     "agent.fleet.ports",
+    "agent.runtime.api.admission",
+    "agent.runtime.api.errors",
 }
 """The settings and the agent's context refer to these."""
 

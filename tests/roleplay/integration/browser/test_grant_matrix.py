@@ -9,7 +9,7 @@ from tests.roleplay.integration.browser.test_user_tokens import KINDS, OPEN_ROUT
 
 __all__ = ["agent", "browser", "http_client", "sidecar", "user"]
 
-GRANTS = [field for field in UserGrant.__struct_fields__ if field not in ("user", "name", "api_key", "manage_memory")]
+GRANTS = [field for field in UserGrant.__struct_fields__ if field not in ("user", "name", "api_key", "manage_memory", "plan")]
 FLAGS = [field for field in GRANTS if getattr(UserGrant(user="ann"), field) is False]
 RESOURCES = KINDS | {"conversations_by_prefix": "in", "memories_by_prefix": "in", "group_chats": "inn/party"}
 """For each grant that is not a flag, a name that covers the requests."""

@@ -189,6 +189,7 @@ class Agent:
         self.server = ApiServer(settings.api)
         self.provided = provided = {API: self.server}
         context = SimpleNamespace(settings=settings, agent_id=self.name, log=self.log, loop=self.world.loop, refuse_to_run=self.log.error)
+        context.memory = SimpleNamespace(tables={})
         context.get, context.require, context.provide = provided.get, provided.__getitem__, provided.__setitem__
         documents, cells = DocumentsFeature(context), CellsFeature(context)
         cells.reconfigure(settings)
@@ -333,9 +334,13 @@ class World(ExitStack):
         self.callback(self._stop_tasks)
         self.loop.set_default_executor(InlineExecutor())
         self.loop.set_exception_handler(lambda loop, context: self.problems.append(context))
-        self.sleep(began_at)
-        for name in CELLS:
-            self.start(name, backups.get(name, b""))
+        try:
+            self.sleep(began_at)
+            for name in CELLS:
+                self.start(name, backups.get(name, b""))
+        except BaseException:
+            self.close()  # or every later test would have the simulated clock
+            raise
 
     def _simulate(self):
         replacements = {

@@ -61,7 +61,9 @@ def test_in_a_large_corpus_only_the_messages_around_a_match_are_scored(size, fou
 
 @pytest.mark.parametrize(("size", "found"), [(2000, 1024), (5000, 128 + 3)])
 def test_a_word_in_every_message_gives_a_bounded_number_of_candidates(size, found):
-    assert len(candidates(padded(Corpus(), "ale", size), "ale")) == found
+    """The word's two earliest statements are always among them."""
+    chosen = candidates(padded(Corpus(), "ale", size), "ale")
+    assert {0, 1} <= set(chosen) and found <= len(chosen) <= found + 2
 
 
 @pytest.mark.parametrize(("relative", "is_read"), [("", True), ("wolfram", False)])
