@@ -44,7 +44,8 @@ class UsageRequest:
         if asking is None:
             return body
         self._has_asked = True
-        if len(body) <= _SMALL_BYTES or not support.always_accepts(self._model) or _is_signed(exchange.head):
+        is_own_call = exchange.connection.on_usage is not None  # its caller reads the error, so a refused text is not sent twice
+        if (len(body) <= _SMALL_BYTES and not is_own_call) or not support.always_accepts(self._model) or _is_signed(exchange.head):
             self._original = (exchange.head, body)
         describe_body(exchange, len(asking))
         ask_for_plain_response(exchange)

@@ -19,7 +19,7 @@ class ChatCall(NamedTuple):
     """Counts a stream's tokens."""
     admitted_texts: list[str]
     """Plugins have seen these."""
-    on_usage: Callable[[bytes], None]
+    on_usage: Callable[[bytes], None] | None
     """Gets the event with a stream's usage, if the client has not asked for that."""
 
 

@@ -125,8 +125,8 @@ class ModelCaller:
         # The client's headers stay here: they hold its key, and could select another user's rate limit.
         headers = {"X-Request-Id": request_id, "X-User-Id": quote(turn.caller.user, safe="@")}
         output = turn.recorder.output
-        chat = ChatCall(output.parser, turn.screened_texts, output.read_usage_event)
         while True:
+            chat = ChatCall(output.parser, turn.screened_texts, output.read_usage_event if attempt.asks_for_usage else None)
             turn.may_cost = True
             async with self._proxy.server.post(turn.character.model, attempt.body(), headers, chat) as response:
                 status = response.head.status
@@ -178,6 +178,7 @@ class _Attempt:
     def __init__(self, turn: Turn, *, refuses_user: bool) -> None:
         self.turn = turn
         self.refuses_user = refuses_user
+        self.asks_for_usage = True
         self.has_overflowed = False
         """It was refused for its size, and not for its content or some other reason."""
         self._refusals = 0
@@ -207,6 +208,9 @@ class _Attempt:
             return True
         if status in _INVALID and (request := self.turn.request.after_refusal(error)) is not None:
             self.turn.request = request
+            return True
+        if status in _INVALID and self.asks_for_usage and b"stream_options" in error:
+            self.asks_for_usage = False
             return True
         is_overflow = status == 413 or mentions_overflow(error)
         may_be_about_prompt = status in _INVALID or (status >= 500 and is_overflow)

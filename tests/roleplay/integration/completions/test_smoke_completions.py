@@ -406,12 +406,23 @@ def test_tools_images_and_usage_pass_through(model, ann):
     assert ann.history()[2].payload == result and ann.message_counts() == [4]
 
 
-def test_a_models_error_passes_through_and_the_retry_adds_no_message(model, ann):
-    model.replies.append(400)
-    with pytest.raises(openai.BadRequestError) as refused:
+def test_a_models_error_passes_through_and_the_retry_adds_no_message(model, ann, monkeypatch):
+    with monkeypatch.context() as patch, pytest.raises(openai.BadRequestError) as refused:
+        patch.setattr(model, "refuse", lambda *_: (400, {"error": {"message": "scripted", "code": "scripted"}}))
         ann.say([], "Hello")
     assert refused.value.body == {"message": "scripted", "code": "scripted"}
     assert ann.say([], "Hello") == ann.stored() and ann.message_counts() == [2]
+
+
+def test_asking_for_usage_repeats_no_refused_text_and_fails_no_turn(model, ann, monkeypatch):
+    ann.say([], "Hello")
+    calls = model.calls
+    monkeypatch.setattr(model, "refuse", lambda *_: (400, {"error": {"message": "flagged"}}))
+    with pytest.raises(openai.BadRequestError):
+        ann.say([], "Something rude")
+    assert model.calls == calls + 1
+    monkeypatch.setattr(model, "refuse", lambda body, _: "stream_options" in body and (400, {"error": "unknown field stream_options"}))
+    assert ann.say([], "Farewell") == ann.stored()
 
 
 @pytest.mark.parametrize("ending", ["stopped elsewhere", "client leaves", "model breaks"])

@@ -190,6 +190,7 @@ class Agent:
         self.provided = provided = {API: self.server}
         context = SimpleNamespace(settings=settings, agent_id=self.name, log=self.log, loop=self.world.loop, refuse_to_run=self.log.error)
         context.memory = SimpleNamespace(tables={})
+        context.path = SimpleNamespace(plugins=SimpleNamespace(prompt_hooks=()))
         context.get, context.require, context.provide = provided.get, provided.__getitem__, provided.__setitem__
         documents, cells = DocumentsFeature(context), CellsFeature(context)
         cells.reconfigure(settings)
