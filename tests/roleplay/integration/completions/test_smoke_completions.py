@@ -407,9 +407,10 @@ def test_tools_images_and_usage_pass_through(model, ann):
 
 
 def test_a_models_error_passes_through_and_the_retry_adds_no_message(model, ann, monkeypatch):
-    with monkeypatch.context() as patch, pytest.raises(openai.BadRequestError) as refused:
-        patch.setattr(model, "refuse", lambda *_: (400, {"error": {"message": "scripted", "code": "scripted"}}))
+    monkeypatch.setattr(model, "refuse", lambda *_: (400, {"error": {"message": "scripted", "code": "scripted"}}))
+    with pytest.raises(openai.BadRequestError) as refused:
         ann.say([], "Hello")
+    monkeypatch.undo()
     assert refused.value.body == {"message": "scripted", "code": "scripted"}
     assert ann.say([], "Hello") == ann.stored() and ann.message_counts() == [2]
 
