@@ -15,7 +15,7 @@ from agent.fleet.coordinator.console import server
 def test_a_costly_overview_is_cached_for_longer(monkeypatch, cost_s, interval_s):
     monkeypatch.setattr(server, "thread_time", count(step=cost_s).__next__)
     fleet = SimpleNamespace(agents={})
-    context = SimpleNamespace(config=CoordinatorConfig(), fleet=fleet, checks={}, problem_sources={}, own_groups=list)
+    context = SimpleNamespace(config=CoordinatorConfig(), fleet=fleet, checks={}, problem_sources={}, own_groups=list, wall=float)
     console = server.ConsolePart(context, (0.1,))
 
     def computed_at(now):
