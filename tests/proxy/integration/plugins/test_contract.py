@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from agent.core.table_budget import TABLES_BYTES_MAX
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Answer, Close, Received, Upstream, response
@@ -362,7 +363,7 @@ def on_request_body(self, request, body):
     with open({str(tmp_path / "sizes")!r}, "a") as file:
         print(None if body is None else len(body), file=file)
 """
-    size = 40 * 1024 * 1024
+    size = TABLES_BYTES_MAX // 2 + 8 * 2**20
 
     def upload(agent: AgentProcess, octets: int) -> RawClient:
         client = RawClient(agent.egress)
