@@ -57,7 +57,7 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     forwarded_headers: Literal["", "x-forwarded", "forwarded", "both", "off"] = ""
     """Overrides `headers.forwarded`. ``off`` leaves all forwarding headers as they arrive."""
     cache_size: Size = 16 * 1024 * 1024
-    """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match."""
+    """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match. 64 MiB with a `config` or `secret`."""
     cpu_request: Quantity = "50m"
     """The agent container's CPU request, as a Kubernetes quantity."""
     cpu_limit: Quantity = "1"

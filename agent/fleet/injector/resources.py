@@ -19,6 +19,8 @@ PROXY_MEMORY: Final = 48 * MIB
 """What an agent that only proxies uses under ordinary traffic, beside its cache."""
 CONFIGURED_REQUEST_MIN: Final = 128 * MIB
 """For an agent with a ConfigMap or the fleet's keys, which may run any feature."""
+CONFIGURED_CACHE_SIZE: Final = 64 * MIB
+"""That request has room for it."""
 LIMIT_MIN: Final = 256 * MIB
 GUARANTEED_CPU_MIN: Final = Decimal("0.1")
 _UNBOUNDED: Final = Decimal("Infinity")
@@ -44,6 +46,9 @@ def fit(
 
     pod_level = any((spec.get("resources") or {}).values())  # then it alone decides the QoS class
     guaranteed = is_guaranteed([spec] if pod_level else [*(spec.get("initContainers") or ()), *spec["containers"]])
+    has_own_cache_size = explicit("cache_size")
+    if (sidecar.config or sidecar.secret) and not has_own_cache_size:
+        sidecar = structs.replace(sidecar, cache_size=CONFIGURED_CACHE_SIZE)
     defaults = {
         "cpu": (Decimal("0.05"), Decimal(1)),
         "memory": _default_memory(sidecar),
@@ -71,7 +76,7 @@ def fit(
     memory = changes["memory_limit"]
     room = int((amount(memory) or 0) - IDLE_MEMORY) * 2 // 3 // MIB * MIB
     if room < sidecar.cache_size:
-        if not explicit("cache_size"):
+        if not has_own_cache_size:
             changes["cache_size"] = max(room, CACHE_SIZE_MIN)
             warnings.append(f"pilotfish: the cache is reduced to {changes['cache_size'] // MIB}MiB to fit the memory limit of {memory}")
         if changes.get("cache_size") != room:
