@@ -76,7 +76,8 @@ def _observed_s(scope: Scope, now: float) -> float:
 
 def _latest_calls(scope: Scope, counted: list[Inbound], now: float) -> list[Inbound]:
     """One row for each caller of each workload's port. Its `idle_s` also counts denied calls, and those to former pods."""
-    former = [call for call in (scope.history.calls if scope.history else ()) if scope.workload in (None, call.workload)]
+    recorded = scope.history.calls if scope.history else ()
+    former = [call for call in recorded if scope.workload in (None, call.workload)]
     calls: dict[tuple[str, str, str], list[PastCall]] = {}
     for call in (*former, *(call for pod in scope.pods for call in pod.calls or ())):
         calls.setdefault((call.workload, call.port, call.caller), []).append(call)
@@ -94,7 +95,8 @@ def _latest_calls(scope: Scope, counted: list[Inbound], now: float) -> list[Inbo
         row = rows.setdefault((workload, port, caller), new)
         idle_s = max(now - max(call.at for call in found), 0.001)
         row.idle_s = idle_s if row.idle_s is None else min(row.idle_s, idle_s)
-        called_at = dict(sorted((source for call in found for source in call.sources.items()), key=lambda source: source[1]))
+        sightings = [source for call in found for source in call.sources.items()]
+        called_at = dict(sorted(sightings, key=lambda source: source[1]))  # an address keeps its latest time
         sources = [Source(address, round(max(now - at, 0.0), 1)) for address, at in called_at.items()]
         row.sources = sorted(sources, key=lambda source: source.idle_s)[:SOURCES_MAX]
     return [rows[key] for key in sorted(rows) if rows[key].idle_s is not None]

@@ -32,7 +32,8 @@ def check_service_annotations(catalog: Catalog, services: list[Object], pods: Po
         service, subject = msgspec.convert(manifest, Service), subject_of(manifest)
         do = f"Correct it with `kubectl -n {service.metadata.namespace} edit service {service.metadata.name}`."
         for found in service_findings(catalog, service, [pod.manifest for pod in pods.behind(manifest)]):
-            yield error("annotation", subject, found.message, do if found.reason == "InvalidAnnotation" else "Do that, or remove it.")
+            remedy = do if found.reason == "InvalidAnnotation" else "Do that, or remove it."
+            yield error("annotation", subject, found.message, remedy)
         if target := _missing_scaling_target(catalog, service, existing):
             do = f"Name the workload with `kubernetes.kind` and `kubernetes.name` in {SCALING}."
             yield error("annotation", subject, f"annotation {SCALING}: {target} does not exist", do)
