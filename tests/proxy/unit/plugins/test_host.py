@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Coroutine
 from types import FrameType, SimpleNamespace
@@ -81,13 +82,18 @@ def test_request_view_fields() -> None:
 # -- cost
 
 
+def is_housekeeping(frame: FrameType) -> bool:
+    """The agent's tick runs regardless of requests."""
+    return any(caller.f_code is Agent._tick.__code__ for caller, _ in traceback.walk_stack(frame))
+
+
 def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counter[str]:
     """Call counts of the plugin machinery while an in-process agent serves this many requests."""
     found: Counter[str] = Counter()
     files = [module.__file__ for name, module in sys.modules.items() if name.startswith(("agent.hooks", "agent.proxy.plugins."))]
 
     def profile(frame: FrameType, event: str, arg: object) -> None:
-        if event == "call" and frame.f_code.co_filename in files:
+        if event == "call" and frame.f_code.co_filename in files and not is_housekeeping(frame):
             found[frame.f_code.co_name] += 1
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -117,7 +123,6 @@ def calls_of_plugin_code(plugins: list[dict[str, Any]], requests: int) -> Counte
         server.close()
 
     run(main())
-    del found["tick"], found["alive"]  # housekeeping, once a second regardless of requests
     return found
 
 
