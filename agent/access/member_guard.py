@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from agent.access.api_guard import needs_of
 from agent.access.audit import AuditLog
+from agent.access.ledger_use import is_ledger_use
 from agent.access.policy import Policy
 from agent.access.readers import returns_data
 from agent.access.targets import target_of, target_of_document
@@ -20,7 +21,7 @@ from agent.documents.api.routes import ForwardedRequest
 from agent.documents.changes.subscriptions import Follow
 from agent.documents.replication.members import OnResponse, member_identity
 from agent.documents.replication.network import Broadcast
-from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES
+from agent.documents.stored_names import REFUSED_MESSAGES
 from agent.fleet.coordinator.access_control import ANONYMOUS, Caller
 from agent.framework.config import Settings
 from agent.roleplay.browser.issuing import TOKEN_ENDPOINTS, TokenOrder
@@ -50,7 +51,6 @@ _SCENE_ENDPOINTS: Final = {f"{endpoint.method} /v1/{endpoint.path}": endpoint fo
 _OWN_CHARACTER: Final = re.compile(r"([^/]+)~[0-9a-f]{16}/")
 """The start of an ID that `characters.persona_of` has named."""
 _ANY_DOCUMENTS: Final = RequiredGrant("documents")
-_LEDGER: Final = re.compile(rb"%b/[^/]+/[0-9]{4}-[0-9]{2}" % MODEL_USAGE.encode())
 _WRITE_PERSONAS: Final = RequiredGrant("documents", "write", f"{PERSONAS}/".encode())
 
 
@@ -235,7 +235,8 @@ class GrantGuard:
 
     def _check_request(self, peer: str, call: Call, *, is_recorded: bool) -> OnResponse | None:
         caller = self._caller(peer)
-        if (unmet := self._first_unmet(caller, needs_of(call))) is not None:
+        unmet = self._first_unmet(caller, needs_of(call))
+        if unmet is not None and not self._keeps_ledger(caller, call):
             self._deny(peer, call.plan.route.label, unmet, target_of(call))
         elif is_recorded and self._audit.trail is not None and self._audit.covers(call):
             action = call.plan.route.label
@@ -243,6 +244,10 @@ class GrantGuard:
                 return self._audit.admitted_read(caller, _agent_name(peer), action, target_of(call))
             self._audit.admitted(caller, _agent_name(peer), action, target_of(call))
         return None
+
+    def _keeps_ledger(self, caller: Caller, call: Call) -> bool:
+        endpoint = call.plan.route.endpoint
+        return endpoint is not None and is_ledger_use(endpoint.handler, call) and self._policy().allows_part(caller, _WRITE_PERSONAS)
 
     def _check_document(self, peer: str, operation: str, need: RequiredGrant, *, is_recorded: bool) -> None:
         caller = self._caller(peer)
@@ -256,8 +261,6 @@ class GrantGuard:
         for need in needs:
             if policy.allows(caller, need):
                 continue
-            if need.resource == "documents" and _LEDGER.fullmatch(need.name or b"") and policy.allows_part(caller, _WRITE_PERSONAS):
-                continue  # a turn with any persona checks its user's plan, and adds to the ledger
             other = equivalent(need)
             if other is None or not policy.allows(caller, other):
                 return other or need

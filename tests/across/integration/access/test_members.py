@@ -138,8 +138,24 @@ def test_only_an_application_with_a_persona_keeps_the_ledger(region):
     assert send(region.agents[GAME], "", "POST /v1/chat/completions", body)[0] == 200
     with pytest.raises(PlanExceeded):
         region.client(GAME).persona("mira").turn("cy", "Again", plan="10/month").__enter__()
-    for method in ("GET", "DELETE"):
-        assert send(region.agents[STRANGER], "", f"{method} /v1/documents/model-usage/cy/2027-01", None)[0] == 403
+    path = "/v1/documents/model-usage/cy/2027-01"
+    assert send(region.agents[STRANGER], "", f"GET {path}", None)[0] == 403
+
+    def update(subject="cy", **operation):
+        return {"subject": subject, "operations": [{"op": "increment", "path": ["days", "01", "small", "calls"], **operation}]}
+
+    assert send(region.agents[STRANGER], "", f"POST {path}", update(by=1))[0] == 403
+    assert send(region.agents[GAME], "", f"POST {path}", update(by=1))[0] == 200
+    for line, body in (
+        (f"DELETE {path}", None),
+        (f"PUT {path}", {}),
+        (f"POST {path}", update(by=-1)),
+        (f"POST {path}", update(by=1, max=0)),
+        (f"POST {path}", update("ann", by=1)),
+        (f"POST {path}", update(op="set", value=0)),
+        (f"POST {path}?ttl=1s", update(by=1)),
+    ):
+        assert send(region.agents[GAME], "", line, body)[0] == 403, (line, body)
 
 
 def test_the_data_agent_records_which_workload_read_a_users_chat(region):
