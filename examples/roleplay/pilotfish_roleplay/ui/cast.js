@@ -32,7 +32,8 @@ async function remove(id, name, chats) {
 }
 
 function row({ id, name }) {
-  const start = element("button", { className: "entry", onclick: action(once(() => startWith(id))) }, portrait(id), element("b", {}, name));
+  const properties = { className: "entry", value: `Start with ${id}`, onclick: action(once(() => startWith(id))) };
+  const start = element("button", properties, portrait(id), element("b", {}, name));
   return [start, iconButton("menu", `About ${name}`, () => showDetails(id), { key: `About ${id}` })];
 }
 

@@ -14,14 +14,12 @@ let listings = 0;
 const titleOf = ({ persona, id, metadata = {} }) => (id === COMMON_ROOM.id ? "The tavern's guests" : metadata.name || metadata.title || nameOf(persona));
 const excerpt = (text) => text.replaceAll("*", "").slice(0, 120);
 
-function entry(persona, title, text, open) {
-  return element("button", { className: "entry", onclick: action(open) }, portrait(persona), element("b", {}, title), element("span", {}, excerpt(text)));
+function entry(key, persona, title, text, open) {
+  return element("button", { className: "entry", value: key, onclick: action(open) }, portrait(persona), element("b", {}, title), element("span", {}, excerpt(text)));
 }
 
 function chatEntry(chat) {
-  const created = entry(chat.persona, titleOf(chat), chat.last_message?.content ?? "", () => openChat(chat));
-  created.value = keyOf(chat);
-  return created;
+  return entry(keyOf(chat), chat.persona, titleOf(chat), chat.last_message?.content ?? "", () => openChat(chat));
 }
 
 async function recentChats() {
@@ -37,7 +35,7 @@ async function matchingEntries(query, chats) {
   const named = chats.filter((chat) => `${titleOf(chat)}\n${nameOf(chat.persona)}`.toLowerCase().includes(query.toLowerCase()));
   const messageEntry = ({ persona, conversation: id, message }) => {
     const chat = chats.find((one) => keyOf(one) === keyOf({ persona, id })) ?? { persona, id };
-    return entry(persona, titleOf(chat), message.content, () => openChat(chat, message.id));
+    return entry(`${keyOf(chat)} ${message.id}`, persona, titleOf(chat), message.content, () => openChat(chat, message.id));
   };
   return [...named.map(chatEntry), ...matches.map(messageEntry)];
 }
