@@ -19,9 +19,14 @@ from agent.runtime.task_set import TaskSet
 
 CHARGE_TIMEOUT_S: Final = 60.0
 """A charge outlasts a change of owner."""
+RETRY_S: Final = 5.0
 WARNING_INTERVAL_S: Final = 60.0
 PAGE_MONTHS: Final = 100
 _COUNTERS: Final = UsageRow.__struct_fields__[2:]
+_TEMPORARY: Final = (429, 503, 504, 507)
+
+type _Amounts = Counter[tuple[str, ...]]
+"""By the counter's path in a month's document."""
 
 
 class _Month(Struct):
@@ -55,11 +60,11 @@ def by_month(days: Iterable[UsageRow]) -> list[UsageRow]:
     return [UsageRow(month, model, **counters) for (month, model), counters in sorted(totals.items())]
 
 
-def _operations(day: str, charge: Charge) -> list[dict[str, object]]:
+def _amounts(day: str, charge: Charge) -> _Amounts:
     amounts = {"calls": 1, "input_tokens": charge.input_tokens, "output_tokens": charge.output_tokens}
     if charge.is_estimate:
         amounts |= {"estimated_calls": 1, "estimated_tokens": charge.input_tokens + charge.output_tokens}
-    return [{"op": "increment", "path": ["days", day, charge.model, name], "by": amount} for name, amount in amounts.items()]
+    return Counter({("days", day, charge.model, name): amount for name, amount in amounts.items()})
 
 
 class Ledger:
@@ -67,6 +72,7 @@ class Ledger:
         self.tasks = TaskSet()
         self._routes = routes
         self._log = log
+        self._owed: dict[str, _Amounts] = {}
         self._warn_at = 0.0
 
     async def charge(self, user: str, metadata: Metadata, started_at: float, patience_s: float) -> None:
@@ -75,15 +81,34 @@ class Ledger:
             await asyncio.wait([self.tasks.start(self._add(user, charge, started_at))], timeout=patience_s)
 
     async def _add(self, user: str, charge: Charge, started_at: float) -> None:
-        """A call that began before its user was erased leaves no trace. Any other failure is logged."""
+        """While storage is down, one task for each user and month keeps the sum of what is owed, and tries again."""
         now = datetime.now(UTC)
-        calls = PersonaCalls(self._routes, MODEL_USAGE, b"", CHARGE_TIMEOUT_S)
+        name = f"{MODEL_USAGE}/{user}/{now:%Y-%m}"
+        amounts = _amounts(f"{now:%d}", charge)
+        if name not in self._owed and await self._write(name, amounts, user, started_at):
+            return
+        owed = self._owed.setdefault(name, amounts)
+        if owed is not amounts:
+            owed.update(amounts)
+            return
+        while sent := +owed:
+            await asyncio.sleep(RETRY_S)
+            if await self._write(name, sent, user, started_at):
+                owed.subtract(sent)
+        del self._owed[name]
+
+    async def _write(self, name: str, amounts: _Amounts, user: str, started_at: float) -> bool:
+        """False if it has not applied, and may later. A call that began before its user was erased leaves no trace."""
+        operations: list[dict[str, object]] = [{"op": "increment", "path": path, "by": amount} for path, amount in amounts.items()]
         try:
-            await calls.update_document(f"{MODEL_USAGE}/{user}/{now:%Y-%m}", _operations(f"{now:%d}", charge), user, started_at)
+            await PersonaCalls(self._routes, MODEL_USAGE, b"", CHARGE_TIMEOUT_S).update_document(name, operations, user, started_at)
         except ApiError as error:
+            if error.applied == NO and error.status in _TEMPORARY:
+                return False
             if error.code != "user_erased" and time.monotonic() >= self._warn_at:
                 self._warn_at = time.monotonic() + WARNING_INTERVAL_S
                 self._log.warning("usage_not_recorded", reason=error.code)
+        return True
 
     async def days(self, user: str, month: str, timeout_s: float) -> list[UsageRow]:
         """Of one month, such as `2026-03`, or with an empty string of all. Raises ApiError."""

@@ -115,9 +115,8 @@ class Endpoint:
         self.catalog = Catalog(config, {"mira": load_character(config, "mira")}, self._route, 5.0)
         self.server = ApiServer(ApiConfig())
         proxy = ModelProxy(ModelServer(lambda: self.model, "http://llm:80/v1", "chat/completions"), lambda *_: None)
-        self.api = CompletionsApi(
-            self.server, self._route, Pipeline(self.catalog, Ledger(self._route, self.log)), config, proxy, _verify, self.log
-        )
+        self.ledger = Ledger(self._route, self.log)
+        self.api = CompletionsApi(self.server, self._route, Pipeline(self.catalog, self.ledger), config, proxy, _verify, self.log)
 
     async def _route(self, handler, name, parameters, body, timeout_s):
         self.calls[handler].append({"name": name, "timeout_s": timeout_s, **parameters, **json.loads(body or "{}")})
