@@ -83,6 +83,8 @@ def _explain(call: Call, turn: Turn, elapsed_s: float) -> None:
     prompt = turn.prompt
     tokens = len(prompt.block.encode()) // BYTES_PER_TOKEN
     steps: list[dict[str, object]] = [{"step": "chat", "conversation": turn.conversation, "stored": turn.outcome(), "added_tokens": tokens}]
+    if not turn.has_character:
+        steps.append({"step": "left out", "character": turn.character.persona})
     if prompt.turns:
         steps.append({"step": "history", "messages": len(prompt.turns), "first": prompt.turns[0].id, "last": prompt.turns[-1].id})
     steps += [{"step": "added", "source": one.source, "text": one.line.strip()} for one in prompt.quotes]

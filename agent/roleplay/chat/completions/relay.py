@@ -26,7 +26,7 @@ ERROR_BYTES_MAX: Final = 1024
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")
 """By prefix. Others may describe the operator's account."""
 _EXPOSED: Final = (
-    b"Access-Control-Expose-Headers: Pilotfish-Chat, Pilotfish-Pins-Left-Out, Pilotfish-Shed, "
+    b"Access-Control-Expose-Headers: Pilotfish-Character, Pilotfish-Chat, Pilotfish-Pins-Left-Out, Pilotfish-Shed, "
     b"Pilotfish-Skipped, Pilotfish-Stored, X-Request-Id\r\n"
 )
 _STREAM_FIELDS: Final = b"Content-Type: text/event-stream\r\nCache-Control: no-store\r\nX-Accel-Buffering: no\r\nConnection: close\r\n"
@@ -115,6 +115,8 @@ def _fields(head: ResponseHead, turn: Turn, request_id: str) -> bytes:
         headers.append((b"Pilotfish-Shed", turn.start.shed.encode()))
     if turn.start.skipped:
         headers.append((b"Pilotfish-Skipped", b"%d" % turn.start.skipped))
+    if not turn.has_character:
+        headers.append((b"Pilotfish-Character", b"false"))
     if turn.prompt.pins_left_out:
         headers.append((b"Pilotfish-Pins-Left-Out", b"%d" % turn.prompt.pins_left_out))
     if turn.conversation:

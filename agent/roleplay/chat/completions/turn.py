@@ -101,6 +101,7 @@ class Turn:
         screened_texts: list[str],
     ) -> None:
         self.character = admitted.draft.character
+        self.has_character = admitted.draft.has_character
         self.caller = caller
         self.request = request
         self.start = TurnStart()

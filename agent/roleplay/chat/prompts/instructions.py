@@ -13,8 +13,10 @@ EXCERPT_LENGTH: Final = 40
 """Two texts that share this much are copies of one card."""
 EXCERPTS_MAX: Final = 16
 GROUP_RULE: Final = "Several people take part. Their messages start with their names. Reply only as {{char}}, without a name in front."
+_OF_AN_OWNER: Final = r"(?: [A-Z]\w*+\.?){0,3}(?:['’]s?\s| (?i:(?:AI |virtual )?assistant|chatbot|bot|platform|app|AI)\b)"
+"""Follows a company's name, as in "You are Acme's assistant". That describes the product, and casts nobody."""
 _CASTING: Final = re.compile(
-    r"\b(?i:you are|you're|act as|acting as|roleplay as|role-play as|role of|you play) [\"*]*[A-ZÀ-Þ](?![A-Z]{2})\w"
+    rf"\b(?i:you are|you're|act as|acting as|roleplay as|role-play as|role of|you play) [\"*]*[A-ZÀ-Þ](?![A-Z]{{2}})\w++(?!{_OF_AN_OWNER})"
     r"|['’]s next (?:reply|response|message)\b"
     r"|^\[Start a new (?i:group chat|chat)",
     re.MULTILINE,

@@ -220,6 +220,10 @@ async def test_a_revocation_covers_the_keys_issued_up_to_its_time():
         ("s(Be safe) u1", {}, "Be safe\n\nGreet User"),
         ("s(Be safe) u1", {"Pilotfish-Character": "false"}, "Be safe"),
         ("s(You are Oren) u1", {}, "You are Oren"),
+        ("s(You are Oren Vale, the smith's son) u1", {}, "You are Oren Vale, the smith's son"),
+        ("s(You are Acme's assistant) u1", {}, "You are Acme's assistant\n\nGreet User"),
+        ("s(You are Acme Games' storyteller) u1", {}, "You are Acme Games' storyteller\n\nGreet User"),
+        ("s(You are Acme Assistant) u1", {}, "You are Acme Assistant\n\nGreet User"),
         ("s(You are Oren) u1", {"Pilotfish-Character": "true"}, "You are Oren\n\nGreet User"),
     ],
 )
@@ -228,7 +232,8 @@ async def test_the_card_gives_the_prompt_and_lore_unless_the_client_has_a_charac
     endpoint = Endpoint(prompt="Greet {{user}}")
     characters = endpoint.catalog.configured
     characters["mira"] = characters["mira"]._replace(card=Card("Mira", "", [], [{"keys": ["hi"], "content": "Dragons"}]))
-    await endpoint.send(script, headers)
+    response = await endpoint.send(script, headers)
+    assert response.headers.get("pilotfish-character") == (None if "Greet" in system else "false")
     first, last = endpoint.model.bodies[0]["messages"]
     assert (first["content"], "Lore:\n- Dragons\n" in last["content"]) == (system, "Greet" in system)
     assert "Authorization" not in endpoint.model.heads[0] and "user_token" not in endpoint.calls["replies.write"][0]
