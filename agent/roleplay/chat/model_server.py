@@ -9,7 +9,7 @@ from urllib.parse import quote, urlsplit
 from agent import __version__
 from agent.core.http.head import RequestHead, parse_request_head
 from agent.proxy.inference.core.text_events import TextParser
-from agent.roleplay.chat.local_request import LocalRequest
+from agent.runtime.local_request import LocalRequest
 
 
 class ChatCall(NamedTuple):

@@ -27,7 +27,7 @@ DURATIONS = {
     "agent.proxy.upstream.private_pools:IDLE_S": 6.0,
     "agent.documents.destinations.webhook:REQUESTED_PAUSE_MAX_S": 2.0,
     "agent.runtime.garbage_collection:AGAIN_S": 3.0,
-    "agent.roleplay.chat.local_request:SILENCE_S": 6.0,
+    "agent.runtime.local_request:SILENCE_S": 6.0,
     "agent.runtime.peers.transport:AGE_S": 1.0,
     "agent.roleplay.scenes.ordering:POINTER_TTL_S": 4.0,
     "agent.roleplay.scenes.records:ORPHAN_S": 8.0,

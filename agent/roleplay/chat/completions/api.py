@@ -23,7 +23,6 @@ from agent.roleplay.chat.completions.refusals import Refusals
 from agent.roleplay.chat.completions.request import VALUE_BYTES, CompletionRequest, count_values, parse_request
 from agent.roleplay.chat.completions.turn import REFUSED, Turn, draft_of, request_for_owner, sends_only_newest
 from agent.roleplay.chat.completions_config import CompletionsConfig
-from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.personas.stories import story_of
 from agent.roleplay.chat.pipeline.steps import Pipeline
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
@@ -38,6 +37,7 @@ from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_request import forbidden
+from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 

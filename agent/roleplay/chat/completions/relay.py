@@ -17,10 +17,10 @@ from agent.roleplay.chat.completions.formats.reply_encoder import ReplyEncoder
 from agent.roleplay.chat.completions.formats.reply_ids import ReplyId
 from agent.roleplay.chat.completions.recorder import Recorder
 from agent.roleplay.chat.completions.turn import Turn
-from agent.roleplay.chat.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
 from agent.runtime.api import wire
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
+from agent.runtime.local_request import BUFFER_BYTES_MAX, LocalRequest, ResponseError
 
 ERROR_BYTES_MAX: Final = 1024
 _PASSED_HEADERS: Final = (b"retry-after", b"x-should-retry", b"x-ratelimit-", b"ratelimit")

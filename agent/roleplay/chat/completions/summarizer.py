@@ -14,7 +14,6 @@ from msgspec.json import encode
 from agent.roleplay.chat.completions.model_output import ModelOutput
 from agent.roleplay.chat.completions.refusals import anyone_refuses
 from agent.roleplay.chat.conversations.lines import USER
-from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.personas.context_model import Line
 from agent.roleplay.chat.personas.model import GENERATED_BY, USAGE
@@ -27,6 +26,7 @@ from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.roleplay.chat.usage.ledger import Ledger
 from agent.roleplay.chat.words import sentences_of
 from agent.runtime.api.errors import ApiError
+from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 

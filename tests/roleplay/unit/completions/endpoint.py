@@ -13,7 +13,6 @@ from agent.roleplay.chat.characters.catalog import Catalog, load_character
 from agent.roleplay.chat.completions.api import CompletionsApi
 from agent.roleplay.chat.completions.model_call import ModelProxy
 from agent.roleplay.chat.completions_config import CompletionsConfig, CompletionsPersona
-from agent.roleplay.chat.local_request import LocalRequest
 from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.personas.context_model import Context, Fact
 from agent.roleplay.chat.pipeline.steps import Pipeline
@@ -24,6 +23,7 @@ from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import UserGrant, VerifiedToken
+from agent.runtime.local_request import LocalRequest
 from tests.harness.chat_clients.notation import payloads
 from tests.harness.completions import event
 

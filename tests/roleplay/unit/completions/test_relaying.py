@@ -10,9 +10,9 @@ import pytest
 from agent.roleplay.chat.completions import relay
 from agent.roleplay.chat.completions.model_output import ModelOutput
 from agent.roleplay.chat.completions.turn import Turn
-from agent.roleplay.chat.local_request import ResponseError
 from agent.roleplay.chat.turns.model import OpenReply
 from agent.runtime.api.errors import ApiError
+from agent.runtime.local_request import ResponseError
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now
 from tests.harness.completions import event
 from tests.roleplay.unit.completions.endpoint import DONE, HANG, OUTAGE, Endpoint, delta, response, started, stream

@@ -5,7 +5,7 @@ import gzip
 
 import pytest
 
-from agent.roleplay.chat.local_request import LocalRequest, ResponseError
+from agent.runtime.local_request import LocalRequest, ResponseError
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nHe\r\n3\r\nllo\r\n"
