@@ -24,6 +24,6 @@ docs/internals/document-replication.md explains the protocols.
 - Changes apply in causal order, and replicas that have the same changes hold the same documents.
 - Only `migrations` knows the formats of earlier releases.
 
-**Interface.** Chat, rooms and scenes use `interface`, the keys, and the data types in `crdt` and `yjs`. Events follow `changes`. Cells and
-backups, which move stored data, also use the lower layers.
+**Interface.** Chat, rooms and scenes use `interface`, the keys, and the data types in `crdt`, `yjs` and `search`.
+Events follow `changes`. Cells and backups, which move stored data, also use the lower layers.
 """

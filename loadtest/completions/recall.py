@@ -17,8 +17,8 @@ from statistics import mean
 import numpy
 from openai import OpenAI
 
+from agent.documents.search.words import analyze, query_words
 from agent.roleplay.chat.embeddings.pieces import pieces_of
-from agent.roleplay.chat.words import analyze, query_words
 from loadtest.completions.embedding_cache import EmbeddingCache
 from loadtest.completions.recall_sets import SETS, History
 from pilotfish import Sidecar

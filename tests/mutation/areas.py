@@ -69,8 +69,9 @@ AREAS = {
         ],
     ),
     "context": Area(
-        ["roleplay/chat/search/*.py", "roleplay/chat/scoring/*.py", "roleplay/chat/indexes/*.py"],
+        ["roleplay/chat/search/*.py", "roleplay/chat/scoring/*.py", "roleplay/chat/indexes/*.py", "documents/search/*.py"],
         [
+            "documents/unit/search",
             "roleplay/unit/search",
             "roleplay/unit/chat",
             "roleplay/integration/search",

@@ -5,7 +5,7 @@ Each package imports only those before it in this table.
 | Package | Job |
 |---|---|
 | `personas` | Names a persona's documents, and chooses their partition and owner |
-| `scoring` | Scores texts and vectors for a query |
+| `scoring` | Finds a message's topics, and scores texts for a prompt |
 | `conversations` | Stores messages with their alternatives and branches |
 | `replies` | Holds a reply while it is streamed, and brings its tokens to watchers |
 | `indexes` | Defines the stored index rows, and keeps them in step with each change |

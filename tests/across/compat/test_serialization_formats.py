@@ -129,6 +129,7 @@ MOVED = {
     "agent.documents.yjs": "agent.roleplay.rooms.storage.documents",
     "agent.documents.yjs_entries": "agent.roleplay.rooms.storage.entries",
     "agent.documents.yjs_versions": "agent.roleplay.rooms.storage.versions",
+    "agent.roleplay.chat.scoring.meaning": "agent.documents.search.meaning",
 }
 """The same for whole modules and packages."""
 RENAMED_FIELDS = {"personas_are_spread": "follows_layouts"}

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from msgspec.json import encode
 
+from agent.documents.search.words import sentences_of
 from agent.roleplay.chat.completions.model_output import ModelOutput
 from agent.roleplay.chat.completions.refusals import anyone_refuses
 from agent.roleplay.chat.conversations.lines import USER
@@ -24,7 +25,6 @@ from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN
 from agent.roleplay.chat.scoring.fingerprints import without_reasoning
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.roleplay.chat.usage.ledger import Ledger
-from agent.roleplay.chat.words import sentences_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger

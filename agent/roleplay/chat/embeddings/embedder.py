@@ -11,11 +11,11 @@ import msgspec
 from msgspec import Struct
 
 from agent.documents.destinations.webhook import requested_pause_s
+from agent.documents.search.meaning import Meaning, Model
+from agent.documents.search.relevance import Array, numpy
 from agent.roleplay.chat.config import EmbeddingsConfig
 from agent.roleplay.chat.embeddings.pieces import PIECE_BYTES, pieces_of
 from agent.roleplay.chat.model_server import ModelServer
-from agent.roleplay.chat.scoring.meaning import Meaning, Model
-from agent.roleplay.chat.scoring.relevance import Array, numpy
 from agent.runtime.local_request import ResponseError
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet

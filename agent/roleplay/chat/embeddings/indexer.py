@@ -18,6 +18,9 @@ from agent.documents.interface.scans import Scanner, id_scans
 from agent.documents.interface.service import FORMAT, Changed, DocumentService, NotOwnerError, ReplicaStatus, State
 from agent.documents.interface.terms import Rows, backfill
 from agent.documents.keys import DocumentKey
+from agent.documents.search import vectors
+from agent.documents.search.meaning import Model
+from agent.documents.search.relevance import Array, numpy
 from agent.documents.stored_names import FlagPrefix
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.stored_message import merge_versions
@@ -32,10 +35,7 @@ from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.indexes.vector_rows import Progress
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.model import COLLECTION
-from agent.roleplay.chat.scoring import vectors
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.scoring.meaning import Model
-from agent.roleplay.chat.scoring.relevance import Array, numpy
 from agent.runtime.api.errors import NO, ApiError
 
 ROUND_DOCUMENTS: Final = 16

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from agent.roleplay.chat.words import sentences_of
+from agent.documents.search.words import sentences_of
 
 PIECE_BYTES: Final = 400
 PIECES_MAX: Final = 16

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Final
 
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import DocumentKey
+from agent.documents.search.meaning import Model
 from agent.roleplay.chat.indexes import vector_rows
 from agent.roleplay.chat.indexes.scope_cache import Section
 from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.memories.recall import import_scoring
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.scoring.meaning import Model
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.roleplay.chat.scoring.vectors import VectorSet
+    from agent.documents.search.vectors import VectorSet
 
 STEP_BYTES: Final = 4 * 1024 * 1024
 
@@ -43,7 +43,7 @@ class VectorCache(Section[_Entry]):
         return [entry.vectors for entry in entries]
 
     def _entry(self, scope: Scope, model: Model) -> _Entry:
-        from agent.roleplay.chat.scoring.vectors import VectorSet
+        from agent.documents.search.vectors import VectorSet
 
         if (entry := self.peek(scope)) is not None and entry.vectors.model.tag != model.tag:
             self._drop(scope)

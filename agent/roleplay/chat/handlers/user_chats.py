@@ -19,6 +19,7 @@ from agent.documents.interface.scans import Reader, Scanner, documents_of_subjec
 from agent.documents.interface.service import DocumentService, Versioned
 from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey, check_name
+from agent.documents.search.meaning import Meaning
 from agent.roleplay.chat.conversations import recency
 from agent.roleplay.chat.conversations.conversation_model import LEASE_FIELD, MESSAGES
 from agent.roleplay.chat.conversations.listing import PAGE_MAX, Summary, summarize
@@ -27,7 +28,6 @@ from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION, CONTENT_LENGTH_MAX, ChatScope
 from agent.roleplay.chat.personas.ownership import index_subject
 from agent.roleplay.chat.personas.routing import user_in
-from agent.roleplay.chat.scoring.meaning import Meaning
 from agent.roleplay.chat.search.message_search import Match
 from agent.roleplay.chat.search.searches import Searches
 from agent.runtime.api.call import Call

@@ -17,11 +17,11 @@ from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.interface.terms import Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.search.words import analyze, terms_of
 from agent.documents.stored_names import IndexName
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.model import COLLECTION as COLLECTION
 from agent.roleplay.chat.personas.model import Metadata
-from agent.roleplay.chat.words import analyze, terms_of
 
 Order = Literal["importance", "time"]
 PAIR: Final = struct.Struct(">dd")

@@ -19,8 +19,8 @@ from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.search import words
 from agent.documents.stored_names import IndexName
-from agent.roleplay.chat import words
 
 CHECKED_ENTRIES_MAX: Final = 8192
 """One job checks the validity of segments with up to this many entries."""

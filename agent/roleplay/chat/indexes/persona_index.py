@@ -8,7 +8,7 @@ from agent.documents.crdt.entries import Change, Entry, EntryId, Kind
 from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey
-from agent.roleplay.chat import words
+from agent.documents.search import words
 from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, forgetting, recency
 from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
 from agent.roleplay.chat.indexes import memory_model, message_index, summary_rows, vector_rows

@@ -9,14 +9,14 @@ from itertools import compress, repeat, zip_longest
 from typing import Final
 
 from agent.documents.interface.scans import Row
-from agent.roleplay.chat import words
+from agent.documents.search import relevance, words
+from agent.documents.search.relevance import Array, Occurrences, Texts, numpy
+from agent.documents.search.words import Word
 from agent.roleplay.chat.indexes.memory_model import score
 from agent.roleplay.chat.indexes.ranking import Ranking
 from agent.roleplay.chat.personas.model import PINNED
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import Array, Occurrences, Scorer, Texts, numpy
+from agent.roleplay.chat.scoring.prompt_scores import PromptScorer, closeness_of
 from agent.roleplay.chat.scoring.topics import Topic
-from agent.roleplay.chat.words import Word
 
 _KEY: Final = numpy.dtype([("user", ">u8"), ("time", ">f8"), ("importance", ">f8")])
 UNMATCHED_MAX: Final = 5
@@ -157,7 +157,7 @@ class MemoryScan:
         ordered: list[int] = rows[numpy.lexsort((keys["time"][rows], scores[rows]))][::-1].tolist()
         return ordered
 
-    def _scorer(self) -> tuple[Scorer, Array]:
+    def _scorer(self) -> tuple[PromptScorer, Array]:
         """Also returns each row's place in it, since it needs them by user and time."""
         keys = self._decoded_keys()
         order = numpy.lexsort((keys["time"], keys["user"]))
@@ -169,7 +169,7 @@ class MemoryScan:
         pairs, counts = numpy.unique(self._all_found(), return_counts=True)
         occurrences = Occurrences(pairs & 0xFFFFFFFF, places[pairs >> 32], counts)
         depths = numpy.arange(len(groups)) - groups.searchsorted(groups)
-        return Scorer(Texts(lengths[order], groups, traits[order], depths), occurrences), places
+        return PromptScorer(Texts(lengths[order], groups, traits[order], depths), occurrences), places
 
     def _by_row(self, similarities: Mapping[str, float]) -> Array:
         return numpy.fromiter(map(similarities.get, self.names, repeat(0.0)), float, len(self.names))
@@ -184,7 +184,7 @@ class MemoryScan:
         scorer, places = self._scorer()
         passes = self.passing()
         ranks = self.ranks(ranking) * passes
-        closenesses = [relevance.closeness_of(self._by_row(one) * passes)[_inverse(places)] for one in similarities[: len(topics)]]
+        closenesses = [closeness_of(self._by_row(one) * passes)[_inverse(places)] for one in similarities[: len(topics)]]
         rankings = [scorer.for_prompt(topic.words, closeness)[places] * passes for topic, closeness in zip_longest(topics, closenesses)]
         scores = rankings[0]
         if len(topics) > 1:

@@ -17,9 +17,9 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.scans import Row
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.search.meaning import Model
 from agent.documents.stored_names import IndexName
 from agent.roleplay.chat.indexes.memory_model import user_key
-from agent.roleplay.chat.scoring.meaning import Model
 
 PAGE_ROWS: Final = 1024
 _PROGRESS: Final = b""

@@ -21,6 +21,8 @@ from agent.documents.interface.scans import Reader, Row, Scanner
 from agent.documents.interface.service import Changed, DocumentService, State, Versioned
 from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey
+from agent.documents.search.meaning import Meaning, MeaningOf
+from agent.documents.search.words import query_words
 from agent.roleplay.chat.indexes import memory_cache, memory_model, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import CachedRows, MemoryCache, Packed, Scope
 from agent.roleplay.chat.indexes.memory_model import Memory, StoredMemory
@@ -33,9 +35,7 @@ from agent.roleplay.chat.personas.feelings import FeelingsCache
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION, PINNED, Filter, RecallQuery
 from agent.roleplay.chat.personas.stories import MEMORY_KEY
-from agent.roleplay.chat.scoring.meaning import Meaning, MeaningOf
 from agent.roleplay.chat.scoring.topics import topics_of
-from agent.roleplay.chat.words import query_words
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.user_key import MANAGER_USER
 
@@ -175,7 +175,7 @@ class PartQuery(Struct, frozen=True, array_like=True):
     where: Filter
     partitions: list[int] = []
     is_for_prompt: bool = False
-    """Scores by `Scorer.for_prompt`."""
+    """Scores by `PromptScorer.for_prompt`."""
     meaning: Meaning | None = None
     """Of `text`."""
     other_stories: list[str] = []
@@ -209,8 +209,8 @@ _RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
 
 async def import_scoring() -> None:
     """NumPy must not load on the event loop."""
-    if not hasattr(sys.modules.get("agent.roleplay.chat.scoring.relevance"), "Scorer"):
-        await asyncio.to_thread(import_module, "agent.roleplay.chat.scoring.relevance")
+    if not hasattr(sys.modules.get("agent.documents.search.relevance"), "Scorer"):
+        await asyncio.to_thread(import_module, "agent.documents.search.relevance")
 
 
 def _index_row(persona: str, stored: StoredMemory) -> Row:
@@ -369,8 +369,8 @@ class Recall:
 
     async def _scan_candidates(self, ranking: Ranking, query: PartQuery, *, is_indexed: bool) -> Candidates:
         await import_scoring()
+        from agent.documents.search.relevance import best_first
         from agent.roleplay.chat.indexes.text_search import MemoryScan
-        from agent.roleplay.chat.scoring.relevance import best_first
 
         topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
         words = [word for topic in topics for word in topic.words] or query_words(query.text or "")

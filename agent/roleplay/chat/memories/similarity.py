@@ -8,11 +8,11 @@ from typing import Any, Final
 
 from agent.documents.interface import terms
 from agent.documents.interface.scans import Reader, Row
+from agent.documents.search import vectors
+from agent.documents.search.meaning import Meaning, Model
+from agent.documents.search.relevance import Array, numpy
 from agent.roleplay.chat.indexes import vector_rows
 from agent.roleplay.chat.indexes.memory_model import user_key, vectors_name
-from agent.roleplay.chat.scoring import vectors
-from agent.roleplay.chat.scoring.meaning import Meaning, Model
-from agent.roleplay.chat.scoring.relevance import Array, numpy
 
 PAGE_BYTES: Final = 512 * 1024
 _BYTES_PER_ROW: Final = 200

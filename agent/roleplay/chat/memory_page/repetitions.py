@@ -8,7 +8,7 @@ missed stays in the prompt.
 from collections import Counter
 from typing import Final
 
-from agent.roleplay.chat.words import Word, analyze, names_in, plain_words, query_words
+from agent.documents.search.words import Word, analyze, names_in, plain_words, query_words
 
 WORDS_MAX: Final = 256
 SHORT_WORDS: Final = 16

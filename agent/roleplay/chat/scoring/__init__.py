@@ -1,1 +1,1 @@
-"""Scores texts and vectors for a query. These modules know nothing of the store."""
+"""Decides what a prompt searches for and quotes, on top of `agent.documents.search`. These modules do no I/O."""

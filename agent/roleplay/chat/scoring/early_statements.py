@@ -7,9 +7,8 @@ statements, but the fact came first. So a word that fills the head of a ranking 
 from itertools import chain, zip_longest
 from typing import Final
 
-from agent.roleplay.chat import words
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import Array, numpy
+from agent.documents.search import relevance, words
+from agent.documents.search.relevance import Array, numpy
 
 HEAD: Final = 16
 CROWD: Final = 4

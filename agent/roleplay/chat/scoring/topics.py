@@ -5,7 +5,7 @@ A role-player describes a scene in a paragraph or two, and then asks something. 
 
 from typing import Final, NamedTuple
 
-from agent.roleplay.chat.words import Word, asks, query_words, sentences_of
+from agent.documents.search.words import Word, asks, query_words, sentences_of
 
 SHORT_BYTES_MAX: Final = 300
 CLOSING_LENGTH: Final = 120

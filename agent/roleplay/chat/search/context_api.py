@@ -17,6 +17,8 @@ from agent.documents.interface.routes import Response
 from agent.documents.interface.service import Versioned
 from agent.documents.interface.subjects import guard_of
 from agent.documents.keys import DocumentKey, check_name
+from agent.documents.search.meaning import Meaning
+from agent.documents.search.words import plain_words, terms_of
 from agent.roleplay.chat import time_zones
 from agent.roleplay.chat.indexes.memory_model import Memory
 from agent.roleplay.chat.indexes.packed_chat import UnpackedBlocks
@@ -29,18 +31,16 @@ from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.personas.stories import ReachOf, default_reach
-from agent.roleplay.chat.scoring.meaning import Meaning
 from agent.roleplay.chat.scoring.periods import period_in
 from agent.roleplay.chat.scoring.topics import Topic, topics_of
 from agent.roleplay.chat.search.message_search import MessageSearch
 from agent.roleplay.chat.search.searches import Searches
 from agent.roleplay.chat.search.word_cache import LOADING_WAIT_S
-from agent.roleplay.chat.words import plain_words, terms_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import bad
 
 if TYPE_CHECKING:
-    from agent.roleplay.chat.scoring.vectors import VectorSet
+    from agent.documents.search.vectors import VectorSet
     from agent.roleplay.chat.search.corpus import Corpus
     from agent.roleplay.chat.search.later_mentions import Statement
     from agent.roleplay.chat.search.postings import Hit

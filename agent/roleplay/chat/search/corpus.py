@@ -12,88 +12,21 @@ from itertools import accumulate, chain
 from typing import Final, NamedTuple
 
 from agent.documents.keys import DocumentKey
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import Array, Occurrences, Population, Scorer, Texts, numpy
-from agent.roleplay.chat.scoring.vectors import Nearest
+from agent.documents.search import relevance
+from agent.documents.search.posting_runs import COUNT_BITS, COUNT_MAX, Run, with_run
+from agent.documents.search.relevance import Array, Occurrences, Population, Texts, numpy
+from agent.documents.search.vectors import Nearest
+from agent.roleplay.chat.scoring.prompt_scores import PromptScorer
 from agent.roleplay.chat.search import postings
 from agent.roleplay.chat.search.postings import Hit, Searched
 
 PAUSE_S: Final = 6 * 3600
-RUN_POSTINGS_MAX: Final = 500_000
-"""Longer runs are not merged, which bounds the work of an update."""
 SHORTLIST_REACH: Final = 3
-RUN_POSTINGS_MIN: Final = 2048
-"""Shorter runs are always merged, since each run adds to the work of a search."""
 INLINE_MESSAGES_MAX: Final = 4096
 """Up to this size, searching a corpus costs less than handing it to a thread."""
 _BYTES_PER_WORD: Final = 10
 _BYTES_PER_MESSAGE: Final = 31
 _BYTES_PER_SEGMENT: Final = 500
-COUNT_BITS: Final = 6
-"""A posting holds a row, and below it the term's count in this many bits."""
-COUNT_MAX: Final = (1 << COUNT_BITS) - 1
-_BYTES_PER_RUN: Final = 500
-
-
-class Run(NamedTuple):
-    """The postings of a `Corpus`, sorted by term, each in as few bits as its run needs."""
-
-    terms: Array
-    sizes: Array
-    """How many postings each term has."""
-    length: int
-    bits: bytes
-    width: int
-    """The bits of a stored posting, of which the lowest `count_width` hold its count less one."""
-    count_width: int
-
-    @classmethod
-    def of(cls, packed: Array) -> Run:
-        """Build a run from at least one number, each of which holds a term above its posting."""
-        packed.sort()
-        terms = (packed >> 32).astype(numpy.uint32)
-        bounds = numpy.concatenate([[0], (terms[1:] != terms[:-1]).nonzero()[0] + 1, [len(terms)]])
-        sizes = bounds[1:] - bounds[:-1]
-        sizes = sizes.astype(numpy.min_scalar_type(sizes.max()))
-        postings = packed.astype(numpy.uint32)
-        repeats = (postings & COUNT_MAX) - 1
-        count_width = int(repeats.max()).bit_length()
-        narrow = (postings >> COUNT_BITS << count_width | repeats).astype("<u4")
-        width = max(int(narrow.max()).bit_length(), 1)
-        columns = numpy.unpackbits(narrow[:, None].view("u1"), axis=1, count=width, bitorder="little")
-        bits = numpy.packbits(columns, bitorder="little").tobytes() + bytes(8)
-        return cls(terms[bounds[:-1]], sizes, len(terms), bits, width, count_width)
-
-    @property
-    def size(self) -> int:
-        """The memory that it takes, in bytes."""
-        return int(self.terms.nbytes + self.sizes.nbytes + len(self.bits) + _BYTES_PER_RUN)
-
-    def packed(self) -> Array:
-        """Return the numbers that it was built from."""
-        terms = self.terms.astype(numpy.uint64).repeat(self.sizes)
-        return terms << 32 | self._postings_at(numpy.arange(self.length))
-
-    def holders(self, terms: Array) -> Array:
-        """Return how many postings each of these terms has."""
-        return self._sizes_at(self.terms.searchsorted(terms), terms)
-
-    def _sizes_at(self, places: Array, terms: Array) -> Array:
-        return self.sizes.take(places, mode="clip") * (self.terms.take(places, mode="clip") == terms)
-
-    def find(self, terms: Array) -> tuple[Array, Array]:
-        """Return the term and the posting of each occurrence of these terms."""
-        places = self.terms.searchsorted(terms)
-        sizes = self._sizes_at(places, terms).astype(int)
-        ends = self.sizes.astype(int).cumsum().take(places, mode="clip")
-        return terms.repeat(sizes), self._postings_at(relevance.ranges(ends - sizes, sizes))
-
-    def _postings_at(self, places: Array) -> Array:
-        windows: Array = numpy.ndarray(len(self.bits) - 7, "<i8", self.bits, strides=(1,))  # one at each byte
-        offsets = places * self.width
-        narrow = (windows[offsets >> 3] >> (offsets & 7)) & ((1 << self.width) - 1)
-        counts = (narrow & ((1 << self.count_width) - 1)) + 1
-        return (narrow >> self.count_width << COUNT_BITS | counts).astype(numpy.uint32)
 
 
 class Part(NamedTuple):
@@ -104,14 +37,6 @@ class Part(NamedTuple):
     origin: str
     size: int
     first_row: int
-
-
-def _with_run(runs: list[Run], packed: Array) -> list[Run]:
-    """The new postings absorb the short runs before them, so there are few."""
-    runs = list(runs)
-    while runs and runs[-1].length < min(max(2 * len(packed), RUN_POSTINGS_MIN), RUN_POSTINGS_MAX):
-        packed = numpy.concatenate([runs.pop().packed(), packed])
-    return [*runs, Run.of(packed)] if len(packed) else runs
 
 
 def _with_joined_end(parts: list[Part]) -> list[Part]:
@@ -166,7 +91,7 @@ class Corpus:
                 added.append(_packed(one, row_count))
                 row_count += one.segment.messages
             parts[one.key] = [*parts.get(one.key, ()), part]
-        runs = _with_run(self._runs, numpy.concatenate(added))
+        runs = with_run(self._runs, numpy.concatenate(added))
         directory = self._directory_of(parts, directories)
         for key in {one.key for one in searched}:
             parts[key] = _with_joined_end(parts[key])
@@ -280,12 +205,12 @@ class Corpus:
         is_near[near.clip(0, len(is_near) - 1)] = True
         return numpy.flatnonzero(is_near)
 
-    def scorer(self, found: Occurrences, numbers: Array | None = None) -> Scorer:
+    def scorer(self, found: Occurrences, numbers: Array | None = None) -> PromptScorer:
         """With `numbers`, which ascend, it scores only those messages, at a cost that does not depend on the others."""
         if numbers is None:
             sittings = self.sittings()
             depths = numpy.arange(len(sittings)) - self._sitting_starts[sittings - 1]
-            return Scorer(Texts(self.messages["words"].astype(int), sittings, self.messages["traits"], depths), found)
+            return PromptScorer(Texts(self.messages["words"].astype(int), sittings, self.messages["traits"], depths), found)
         places = numpy.full(len(self.messages), -1, numpy.int32)
         places[numbers] = numpy.arange(len(numbers))
         texts = places[found.texts]
@@ -294,7 +219,7 @@ class Corpus:
         depths = numbers - self._sitting_starts[self._sitting_starts.searchsorted(numbers, "right") - 1]
         starts_group = (depths == 0) | (numbers != relevance.previous(numbers, -1) + 1)
         scored = Texts(self.messages["words"][numbers], starts_group.cumsum(), self.messages["traits"][numbers], depths)
-        return Scorer(scored, found, Population(len(self.messages), self.holders))
+        return PromptScorer(scored, found, Population(len(self.messages), self.holders))
 
     def similarities(self, nearest: Nearest) -> Array:
         """For each message. 0 unless it is among the nearest."""

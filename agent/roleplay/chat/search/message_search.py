@@ -21,6 +21,8 @@ from agent.documents.interface.jobs import DAMAGE, PREFETCH_DOCUMENTS, Need, Pha
 from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import DocumentService, NotOwnerError, Versioned
 from agent.documents.keys import DocumentKey
+from agent.documents.search.meaning import Meaning
+from agent.documents.search.words import query_words
 from agent.roleplay.chat.conversations import branches, recalled_branches
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
@@ -32,8 +34,6 @@ from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.memories.recall import import_scoring
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.model import COLLECTION
-from agent.roleplay.chat.scoring.meaning import Meaning
-from agent.roleplay.chat.words import query_words
 from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 
@@ -103,7 +103,7 @@ class MessageSearch:
             return Versioned([], version)
         scopes = {Scope.for_user(key, user) for key in keys}
         vector_sets = await self._vectors.sets(scopes, meaning.model, VECTORS_WAIT_S) if meaning is not None else []
-        from agent.roleplay.chat.scoring import relevance, vectors
+        from agent.documents.search import relevance, vectors
         from agent.roleplay.chat.search.corpus import Corpus
 
         def rank() -> Iterator[Hit]:

@@ -4,17 +4,19 @@ from collections.abc import Iterator
 from itertools import zip_longest
 from typing import Final
 
+from agent.documents.search import relevance, vectors
+from agent.documents.search.meaning import Meaning
+from agent.documents.search.relevance import Array, Occurrences, numpy
+from agent.documents.search.vectors import VectorSet
+from agent.documents.search.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import ContextQuery
-from agent.roleplay.chat.scoring import early_statements, relevance, vectors
-from agent.roleplay.chat.scoring.meaning import Meaning
+from agent.roleplay.chat.scoring import early_statements
 from agent.roleplay.chat.scoring.periods import Period
-from agent.roleplay.chat.scoring.relevance import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, Array, Occurrences, numpy
+from agent.roleplay.chat.scoring.prompt_scores import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, closeness_of
 from agent.roleplay.chat.scoring.topics import Topic
-from agent.roleplay.chat.scoring.vectors import VectorSet
 from agent.roleplay.chat.search.corpus import Corpus
 from agent.roleplay.chat.search.postings import Hit
-from agent.roleplay.chat.words import ABOUT_SPEAKER, ASKS, Word, terms_of
 
 CANDIDATES_MAX: Final = 1024
 SHORTLIST_FROM: Final = 4096
@@ -77,7 +79,7 @@ def _ranking(corpus: Corpus, topic: Topic, closeness: Array | None, in_prompt: A
 
 def _closeness(corpus: Corpus, query: ContextQuery, vector_sets: list[VectorSet], vector: Array) -> Array:
     nearest = vectors.nearest(vector_sets, vector, CLOSE_TEXTS_MAX, query.fingerprints)
-    return corpus.similarities(nearest._replace(similarities=relevance.closeness_of(nearest.similarities)))
+    return corpus.similarities(nearest._replace(similarities=closeness_of(nearest.similarities)))
 
 
 def _within(corpus: Corpus, query: ContextQuery, period: Period, in_prompt: Array) -> Array:

@@ -14,14 +14,13 @@ from agent.documents.crdt.entries import Entry, EntryId, Kind
 from agent.documents.interface import terms
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
+from agent.documents.search import relevance, words
+from agent.documents.search.relevance import Array, numpy
 from agent.documents.stored_names import IndexName
-from agent.roleplay.chat import words
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.forgetting import fingerprint_of
 from agent.roleplay.chat.conversations.stored_message import merge_versions
 from agent.roleplay.chat.indexes.message_index import Segment
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import Array, numpy
 
 PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""

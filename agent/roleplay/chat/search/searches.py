@@ -5,12 +5,12 @@ from typing import TYPE_CHECKING, Final
 
 from agent.core.table_budget import PRESSURE_SHARE
 from agent.documents.interface.scans import Scanner
+from agent.documents.search.meaning import Meaning
 from agent.roleplay.chat.admission import Admission
 from agent.roleplay.chat.embeddings.vector_cache import VectorCache
 from agent.roleplay.chat.indexes.message_cache import MessageCache
 from agent.roleplay.chat.indexes.scope_cache import ScopeCache
 from agent.roleplay.chat.personas.layout import ChatRequests
-from agent.roleplay.chat.scoring.meaning import Meaning
 from agent.roleplay.chat.search.message_search import MessageSearch
 from agent.roleplay.chat.search.word_cache import WordCache
 

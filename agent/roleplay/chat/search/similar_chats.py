@@ -5,11 +5,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from agent.documents.search import relevance
+from agent.documents.search.relevance import numpy
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import ALIGNED_MESSAGES, ContextQuery, SimilarChat
 from agent.roleplay.chat.personas.stories import story_of
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import numpy
 from agent.roleplay.chat.search.corpus import Corpus
 
 SIMILAR_CHATS_MAX: Final = 3

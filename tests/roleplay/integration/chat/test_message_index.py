@@ -20,11 +20,11 @@ from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replica import Write
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.scanner import Scanner
+from agent.documents.search import words
 from agent.documents.status import Status
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.features.documents.extensions import EXTENSIONS
-from agent.roleplay.chat import words
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.conversations import conversation_model
 from agent.roleplay.chat.handlers.conversations import ConversationApi

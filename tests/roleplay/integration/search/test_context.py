@@ -6,10 +6,11 @@ from random import Random
 
 import pytest
 
+from agent.documents.search import posting_runs
 from agent.documents.storage.sqlite import SqliteDatabase
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.memories.recall import IndexScans, Recall
-from agent.roleplay.chat.search import corpus, message_indexer, passages, word_cache
+from agent.roleplay.chat.search import message_indexer, passages, word_cache
 from agent.roleplay.chat.search.context_api import ContextApi
 from tests.roleplay.integration.chat.test_message_index import chats_in, with_query
 from tests.roleplay.integration.chat.test_persona_cost import call
@@ -98,7 +99,7 @@ def test_later_mentions_follow_a_quoted_statement(ann, question, fact, change, c
 def test_the_index_in_memory_agrees_with_the_stored_one(ann, monkeypatch):
     monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
     monkeypatch.setattr(word_cache, "STEP_WORDS", 8)
-    monkeypatch.setattr(corpus, "RUN_POSTINGS_MAX", 40)
+    monkeypatch.setattr(posting_runs, "RUN_POSTINGS_MAX", 40)
     monkeypatch.setattr(word_cache, "REPLACED_ROWS_MIN", 60)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "oak"]
 

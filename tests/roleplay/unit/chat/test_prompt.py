@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from agent.documents.crdt.entries import Entry, Kind
+from agent.documents.search.words import plain_words
 from agent.roleplay.chat.completions import model_call
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.payloads import storable_payload
@@ -14,7 +15,6 @@ from agent.roleplay.chat.personas.context_model import Context, Fact, Passage
 from agent.roleplay.chat.prompts import quotes, window
 from agent.roleplay.chat.prompts.assemble import assemble
 from agent.roleplay.chat.search import later_mentions
-from agent.roleplay.chat.words import plain_words
 from tests.roleplay.unit.chat.drafts import draft_of
 
 SPEAKERS = {"ann": "User", "mira": "You"}

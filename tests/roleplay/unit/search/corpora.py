@@ -3,15 +3,15 @@
 from msgspec.json import encode
 
 from agent.documents.crdt.entries import Entry, Kind
+from agent.documents.search import vectors
+from agent.documents.search.meaning import Meaning, Model
+from agent.documents.search.relevance import numpy
+from agent.documents.search.words import plain_words
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.personas import ids
-from agent.roleplay.chat.scoring import vectors
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.scoring.meaning import Meaning, Model
-from agent.roleplay.chat.scoring.relevance import numpy
 from agent.roleplay.chat.search import postings
 from agent.roleplay.chat.search.corpus import Corpus
-from agent.roleplay.chat.words import plain_words
 
 MODEL = Model(1, 2, 0.0)
 MEANING = Meaning(MODEL, [numpy.array([1, 0], "<f4").tobytes()])

@@ -5,11 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.roleplay.chat.scoring import relevance
-from agent.roleplay.chat.scoring.relevance import numpy
-from agent.roleplay.chat.search import corpus as corpus_module
-from agent.roleplay.chat.search.corpus import Corpus, Run, estimated_size
-from agent.roleplay.chat.words import plain_words, terms_of
+from agent.documents.search import posting_runs, relevance
+from agent.documents.search.posting_runs import Run
+from agent.documents.search.relevance import numpy
+from agent.documents.search.words import plain_words, terms_of
+from agent.roleplay.chat.search.corpus import Corpus, estimated_size
 from tests.roleplay.unit.search.corpora import corpus_of, key_of, segment, term
 
 NOUNS = ["wolf", "ale", "sword", "moon", "oak"]
@@ -43,17 +43,6 @@ def test_updates_and_views_find_exactly_the_current_messages_and_never_change_th
     assert corpus.only(bool) is corpus
 
 
-@pytest.mark.parametrize(("rows", "count_max"), [(1, 1), (300, 2), (5000, 63), (2**26, 63)])
-def test_a_run_returns_exactly_each_terms_postings(rows, count_max):
-    random = Random(1)
-    pairs = sorted((random.choice([5, 7, 2**31]), random.randrange(rows) << 6 | random.randint(1, count_max)) for _ in range(999))
-    packed = [term << 32 | posting for term, posting in pairs]
-    run = Run.of(numpy.array(packed[::-1], numpy.uint64))
-    assert run.packed().tolist() == packed
-    found = run.find(numpy.array([1, 5, 6, 2**31, 2**32 - 1], numpy.uint32))
-    assert list(zip(*found, strict=True)) == [pair for pair in pairs if pair[0] != 7]
-
-
 def test_a_word_that_is_repeated_endlessly_stays_in_its_message():
     found = corpus_of(["wolf " * 200, "ale"]).occurrences([term("wolf")])
     assert (found.texts.tolist(), found.counts.tolist()) == ([0], [63])
@@ -65,8 +54,8 @@ def test_a_word_that_is_repeated_endlessly_stays_in_its_message():
 )
 def test_an_update_sorts_again_only_what_is_less_than_twice_its_size(monkeypatch, sizes, sorted_messages):
     per_message = len(set(terms_of(plain_words("1"))))
-    monkeypatch.setattr(corpus_module, "RUN_POSTINGS_MAX", 20 * per_message)
-    monkeypatch.setattr(corpus_module, "RUN_POSTINGS_MIN", 0)
+    monkeypatch.setattr(posting_runs, "RUN_POSTINGS_MAX", 20 * per_message)
+    monkeypatch.setattr(posting_runs, "RUN_POSTINGS_MIN", 0)
     monkeypatch.setattr(Run, "of", Mock(wraps=Run.of))
     corpus = Corpus()
     for name, size in enumerate(sizes):

@@ -2,11 +2,14 @@
 
 import math
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
-from agent.roleplay.chat.scoring.relevance import Occurrences, Scorer, Texts, best_first, numpy, with_meaning
-from agent.roleplay.chat.words import Word
+from agent.documents.search import relevance, words
+from agent.documents.search.relevance import Occurrences, Texts, numpy
+from agent.documents.search.words import Word
+from agent.roleplay.chat.scoring.prompt_scores import PromptScorer, closeness_of
 
 NEIGHBOURS = {-2: 0.2, -1: 0.4, 0: 1.0, 1: 0.4, 2: 0.2}
 TOPIC = dict.fromkeys(range(-8, 9), 1.0)
@@ -57,7 +60,7 @@ def test_a_quotes_score_follows_the_linear_model(close_share):
     traits[-1] = traits[33] = 1  # a question that ends a chat has no answer
     closeness = [random.random() * (random.random() < close_share) for _ in PLACES]
     found = [(term, place, text.count(term)) for place, text in enumerate(texts) for term in set(text)]
-    scorer = Scorer(Texts(*map(numpy.array, (list(map(len, texts)), GROUPS, traits, DEPTHS))), Occurrences(*numpy.array(found).T))
+    scorer = PromptScorer(Texts(*map(numpy.array, (list(map(len, texts)), GROUPS, traits, DEPTHS))), Occurrences(*numpy.array(found).T))
     scores = scorer.for_prompt([Word((0,), 2, ()), Word((1,), 3, ())], numpy.array(closeness))
     assert scores == pytest.approx(scaled(numpy.exp(list(plain_worths(texts, traits, closeness)))))
 
@@ -65,7 +68,7 @@ def test_a_quotes_score_follows_the_linear_model(close_share):
 def scorer_with(holders, count):
     """The first texts have the term 1."""
     zeros, ones = numpy.zeros(count, int), numpy.ones(holders, int)
-    return Scorer(Texts(zeros, zeros, zeros, zeros), Occurrences(ones, numpy.arange(holders), ones))
+    return PromptScorer(Texts(zeros, zeros, zeros, zeros), Occurrences(ones, numpy.arange(holders), ones))
 
 
 @pytest.mark.parametrize(("holders", "reach"), [(200, 8), (201, 2)])
@@ -83,18 +86,67 @@ def test_a_low_rank_by_meaning_never_counts_against_a_text():
     assert scores[[63, 127, 190]] / scores[150] == pytest.approx([2, 1, 1])
 
 
-def test_meaning_alone_gives_a_search_at_most_half_a_score():
-    assert with_meaning(numpy.zeros(2), numpy.array([0.8, 1.02])).tolist() == [0.4, 0.5]
-
-
-@pytest.mark.parametrize("limit", [1, 100, 900, 2000])
-def test_the_best_of_many_scores_are_found_and_never_a_negative_one(limit):
-    scores = Random(1).sample(range(-10, 990), 1000)
-    assert [scores[place] for place in best_first(numpy.array(scores), limit)] == list(range(989, 0, -1))[:limit]
-
-
 @pytest.mark.parametrize("group", [0, 1])
 def test_the_first_text_never_answers_the_last(group):
     ones = numpy.ones(2, int)
-    scorer = Scorer(Texts(ones, ones * group, ones, ones), Occurrences(ones, numpy.arange(2), ones))
+    scorer = PromptScorer(Texts(ones, ones * group, ones, ones), Occurrences(ones, numpy.arange(2), ones))
     assert scorer.features([])["answers"].tolist() == [False, True]
+
+
+def scorer_of(texts, groups=None, traits=None):
+    """Each text is a list of terms."""
+    found = [(term, place, 1) for place, text in enumerate(texts) for term in text]
+    zeros = [0] * len(texts)
+    columns = map(numpy.array, ([5] * len(texts), groups or zeros, traits or zeros, zeros))
+    return PromptScorer(Texts(*columns), Occurrences(*numpy.array(found).T))
+
+
+def query_of(*terms):
+    return [Mock(stems=(term,), root=term) for term in terms]
+
+
+def test_a_topic_reaches_eight_messages_and_never_another_chat():
+    texts = [[1] if place in (10, 39) else [] for place in range(50)]
+    scores = scorer_of(texts, [0] * 40 + [1] * 10).for_prompt(query_of(1))
+    assert numpy.flatnonzero(scores).tolist() == [*range(2, 19), *range(31, 40)]
+    assert scores[10] == pytest.approx(1)
+    assert scores[10] > scores[11] > scores[12] > scores[13]
+    assert scores[2:10].tolist() == pytest.approx(scores[18:10:-1].tolist())
+
+
+@pytest.mark.parametrize(("holders", "reach"), [(128, 8), (129, 2)])
+def test_a_common_word_counts_only_for_its_neighbours(holders, reach):
+    scores = scorer_of([[1]] * holders + [[]] * 20).for_prompt(query_of(1))
+    assert numpy.count_nonzero(scores) == holders + reach
+
+
+@pytest.mark.parametrize(("rare_words", "common_counts"), [(23, True), (24, False)])
+def test_only_the_rarest_words_of_a_long_message_count(rare_words, common_counts):
+    scorer = scorer_of([[0], [0], range(1, rare_words + 1)], groups=[0, 1, 2])
+    assert (scorer.for_prompt(query_of(*range(50))) > 0).tolist() == [common_counts, common_counts, True]
+
+
+def test_an_answer_counts_the_words_of_the_question_before_it_in_its_chat():
+    asks = relevance.trait_bit(words.ASKS)
+    features = scorer_of([[], [1], [], [1], [], [1]], [0, 0, 0, 0, 1, 1], [0, asks] * 3).features(query_of(1))
+    assert features["answers_match"].tolist() == [0, 0, 1, 0, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("trait", "is_better"),
+    [(words.ABOUT_SPEAKER, True), (words.HAS_DETAIL, True), (words.HAS_TIME, True), (words.ASKS, False), (words.ABOUT_LISTENER, False)],
+)
+def test_detailed_statements_about_the_speaker_rank_highest(trait, is_better):
+    plain, marked = scorer_of([[1], [1]], [0, 1], [0, relevance.trait_bit(trait)]).for_prompt(query_of(1))
+    assert marked > plain if is_better else marked < plain
+
+
+def test_meaning_ranks_texts_without_a_matching_word():
+    closeness = closeness_of(numpy.array([0.05, 0.3, 0.8, 0.5]))
+    scores = scorer_of([[1]] * 4, groups=[0, 1, 2, 3]).for_prompt(query_of(2), closeness)
+    assert relevance.best_first(scores) == [2, 3, 1]
+
+
+@pytest.mark.parametrize("count", [127, 128, 500])
+def test_only_the_nearest_texts_are_close(count):
+    assert numpy.count_nonzero(closeness_of(numpy.linspace(0.5, 0.9, count))) == 127

@@ -2,12 +2,12 @@
 
 import pytest
 
+from agent.documents.search.words import plain_words
 from agent.roleplay.chat.personas.context_model import ContextQuery, Passage
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
 from agent.roleplay.chat.scoring.topics import Topic, topics_of
 from agent.roleplay.chat.search import later_mentions, passages, similar_chats
 from agent.roleplay.chat.search.corpus import Corpus
-from agent.roleplay.chat.words import plain_words
 from tests.roleplay.unit.search.corpora import MEANING, corpus_of, numbers, segment, term, vector_sets
 
 FACT = "My rabbit Pim likes clover."

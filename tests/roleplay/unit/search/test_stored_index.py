@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from agent.documents.crdt.entries import Kind
 from agent.documents.interface import terms
+from agent.documents.search import words
+from agent.documents.search.words import plain_words
 from agent.documents.stored_names import IndexName
-from agent.roleplay.chat import words
 from agent.roleplay.chat.indexes import message_index
 from agent.roleplay.chat.indexes.message_index import Manifest, Segment
 from agent.roleplay.chat.migrations.indexes import drop_former
@@ -20,7 +21,6 @@ from agent.roleplay.chat.search import message_indexer, postings
 from agent.roleplay.chat.search.corpus import Corpus
 from agent.roleplay.chat.search.message_indexer import Conversation, Indexer
 from agent.roleplay.chat.search.postings import Wanted
-from agent.roleplay.chat.words import plain_words
 from tests.roleplay.unit.search.corpora import entry, key_of, term
 
 KEY = key_of("ann/inn")

@@ -11,7 +11,7 @@ from itertools import filterfalse, pairwise, repeat
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from agent.roleplay.chat.stemming import ENGLISH, LATIN_LANGUAGES, language_of, other_languages, stem
+from agent.documents.search.stemming import ENGLISH, LATIN_LANGUAGES, language_of, other_languages, stem
 
 VERSION: Final = 2
 _UNSPACED: Final = (

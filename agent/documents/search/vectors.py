@@ -3,8 +3,8 @@
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from agent.roleplay.chat.scoring.meaning import Meaning, Model
-from agent.roleplay.chat.scoring.relevance import Array, find, numpy
+from agent.documents.search.meaning import Meaning, Model
+from agent.documents.search.relevance import Array, find, numpy
 
 BLOCK_RECORDS_MAX: Final = 40_000
 SKETCHED_RECORDS_MIN: Final = 2048
@@ -22,7 +22,7 @@ class Nearest(NamedTuple):
 
 
 def layout(model: Model) -> Array:
-    """`tag` must stay first: `vector_rows` reads it. `scale` gives the numbers unit length."""
+    """`tag` must stay first: an index reads it from the stored bytes. `scale` gives the numbers unit length."""
     return numpy.dtype([("tag", "<u4"), ("fingerprint", "<u4"), ("scale", "<f4"), ("numbers", "i1", (model.dimensions,))])
 
 

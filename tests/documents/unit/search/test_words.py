@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.roleplay.chat.words import analyze, plain_words, query_words
+from agent.documents.search.words import analyze, plain_words, query_words
 
 
 def words_of(text):

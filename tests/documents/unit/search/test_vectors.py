@@ -1,13 +1,10 @@
-"""Quantized vectors and their sketches find the nearest texts, and every text is cut into pieces that a small model can read."""
+"""Quantized vectors and their sketches find the nearest texts."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from agent.roleplay.chat.embeddings.pieces import PIECES_MAX, pieces_of
-from agent.roleplay.chat.scoring import vectors
-from agent.roleplay.chat.scoring.meaning import Model
-from agent.roleplay.chat.scoring.relevance import numpy
+from agent.documents.search import vectors
+from agent.documents.search.meaning import Model
+from agent.documents.search.relevance import numpy
 
 
 @pytest.mark.parametrize("shared", [0.0, 2.0])
@@ -27,12 +24,3 @@ def test_a_large_set_finds_the_nearest_vectors(shared):
         nearest = vectors.nearest([found], floats[number].astype("<f4"), 11, [number])
         assert set(nearest.fingerprints) == set(cosines.argsort()[-12:-1])
         assert nearest.similarities == pytest.approx(cosines[nearest.fingerprints], abs=0.005)
-
-
-@given(st.text("ab 竜.?\n*", max_size=60), st.sampled_from([1, 20, 3000]))
-def test_pieces_are_short_and_lose_no_letter_of_a_short_text(text, repeats):
-    pieces = pieces_of(text * repeats)
-    assert len(pieces) <= PIECES_MAX
-    assert all(0 < len(piece) <= 400 for piece in pieces)
-    if repeats == 1:
-        assert list(filter(str.isalpha, "".join(pieces))) == list(filter(str.isalpha, text))
