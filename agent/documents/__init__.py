@@ -14,8 +14,8 @@
 | `replica`, `store` | Apply an edit with the CRDTs of `agent.documents.crdt`, and log it as a change | The storage thread |
 | `storage` | The SQL of both engines | Any thread but the event loop's |
 
-Everything that the storage thread calls may block. `destinations` delivers events to webhooks, brokers and search indexes.
-docs/internals/document-replication.md explains the protocols.
+Everything that the storage thread calls may block. `events` follows the changes, and `destinations` delivers them to webhooks, brokers
+and search indexes. docs/internals/document-replication.md explains the protocols.
 
 **Invariants.**
 
@@ -25,5 +25,5 @@ docs/internals/document-replication.md explains the protocols.
 - Only `migrations` knows the formats of earlier releases.
 
 **Interface.** Chat, rooms and scenes use `interface`, the keys, and the data types in `crdt`, `yjs` and `search`.
-Events follow `changes`. Cells and backups, which move stored data, also use the lower layers.
+They describe their changes by extending `events.events`. Cells and backups, which move stored data, also use the lower layers.
 """

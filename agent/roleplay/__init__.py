@@ -3,7 +3,7 @@
 | Package | Job |
 |---|---|
 | `browser` | Serves a part of the application API to user tokens |
-| `events` | Sends changes to webhooks, brokers and search indexes |
+| `events` | Describes the changes of conversations and rooms to webhooks |
 | `cells` | Divides users among several clusters, and moves them |
 | `chat` | Characters, conversations, memories and the completions endpoint |
 | `rooms` | Yjs documents that players edit together |

@@ -15,6 +15,7 @@ from agent.documents.changes.subscriptions import Subscriptions
 from agent.documents.config import DocumentsConfig
 from agent.documents.consistency.levels import Consistency
 from agent.documents.consistency.registers import Registers, Takeover
+from agent.documents.events import endpoints as events
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.replication.network import Advertisement, Network
 from agent.documents.scanner import Scanner
@@ -32,12 +33,11 @@ from agent.features.documents import metrics, spec
 from agent.features.documents.extensions import EXTENSIONS
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
-from agent.roleplay.events import endpoints as events
 from agent.roleplay.rooms.storage.documents import YjsDocuments
 from agent.runtime.api.errors import ApiError
 
 if TYPE_CHECKING:
-    from agent.roleplay.events.service import Webhooks
+    from agent.documents.events.service import Webhooks
 
 HAND_OVER_S: Final = 5.0
 RELEASE_S: Final = 3.0
@@ -102,8 +102,8 @@ class DocumentsFeature(Feature):
         from agent.documents.api.documents import DocumentApi
         from agent.documents.api.queries import QueryApi
         from agent.documents.api.subjects import SubjectApi
+        from agent.documents.events.resend import ResendApi
         from agent.documents.upkeep.periodic import Upkeep
-        from agent.roleplay.events.resend import ResendApi
 
         agent, config = self.agent, service.config
         status = self._status = Status(service)
@@ -123,10 +123,13 @@ class DocumentsFeature(Feature):
             from agent.documents.upkeep.retirement import retire_closed_regions
 
             self._spawn(retire_closed_regions(service, status, RetiredRegions(global_state).names))
+        events_by_webhook = {}
         if config.webhooks:
-            from agent.roleplay.events.service import Webhooks
+            from agent.documents.events.service import Webhooks
+            from agent.roleplay.events import RoleplayEvents
 
-            self._webhooks = Webhooks(service, status, scanner, self._forwarder)
+            events_by_webhook = {name: RoleplayEvents(webhook, service, scanner) for name, webhook in config.webhooks.items()}
+            self._webhooks = Webhooks(service, status, self._forwarder, events_by_webhook)
             self._spawn(self._webhooks.run())
         agent.provide(spec.DOCUMENTS, service)
         self._subscriptions = Subscriptions(service, scanner, self._forwarder)
@@ -142,7 +145,7 @@ class DocumentsFeature(Feature):
             "documents": DocumentApi(requests),
             "queries": QueryApi(requests, scanner),
             "subjects": subjects,
-            "webhooks": ResendApi(requests, scanner),
+            "webhooks": ResendApi(requests, scanner, events_by_webhook),
         }
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:

@@ -7,9 +7,9 @@ from agent.framework.metrics import Families, MetricDefinitions, MetricSource
 
 if TYPE_CHECKING:
     from agent.documents.api.routes import Routes
+    from agent.documents.events.service import Webhooks
     from agent.documents.replication.network import Network
     from agent.documents.stats import DocumentStats, ReplicaStatus
-    from agent.roleplay.events.service import Webhooks
 
 
 def _worst_by_region(status: ReplicaStatus, field: Literal["staleness_s", "backlog"]) -> dict[str, float]:

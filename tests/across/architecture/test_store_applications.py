@@ -6,6 +6,7 @@ from tests.harness.agent import ROOT
 
 
 def test_applications_name_no_table():
-    files = [file for package in ("chat", "rooms", "scenes", "events") for file in (ROOT / "agent/roleplay" / package).rglob("*.py")]
+    files = [file for package in ("chat", "rooms", "scenes") for file in (ROOT / "agent/roleplay" / package).rglob("*.py")]
     assert files
+    files.append(ROOT / "agent/roleplay/events.py")
     assert [file.name for file in files if re.search(r"(FROM|INTO|UPDATE) [$@]", file.read_text())] == []

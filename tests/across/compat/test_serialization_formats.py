@@ -125,11 +125,12 @@ MOVED = {
     "agent.documents.rpc": "agent.documents.forwarding.rpc",
     "agent.documents.subjects": "agent.documents.api.subjects",
     "agent.documents.subscriptions": "agent.documents.changes.subscriptions",
-    "agent.documents.webhooks": "agent.roleplay.events",
+    "agent.documents.webhooks": "agent.documents.events",
     "agent.documents.yjs": "agent.roleplay.rooms.storage.documents",
     "agent.documents.yjs_entries": "agent.roleplay.rooms.storage.entries",
     "agent.documents.yjs_versions": "agent.roleplay.rooms.storage.versions",
     "agent.roleplay.chat.scoring.meaning": "agent.documents.search.meaning",
+    "agent.roleplay.events": "agent.documents.events",
 }
 """The same for whole modules and packages."""
 RENAMED_FIELDS = {"personas_are_spread": "follows_layouts"}

@@ -12,9 +12,9 @@ from tests.harness.access import sdk
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.wait import BOUND_S, wait_until
 from tests.roleplay.integration.cells import test_restores as cell_restores
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 pytestmark = pytest.mark.slow
 

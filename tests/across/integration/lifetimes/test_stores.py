@@ -14,11 +14,11 @@ from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.process.short_timers import WRAPPER, expiries
 from tests.harness.traffic import Traffic
 from tests.harness.wait import wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 pytestmark = pytest.mark.slow
 LATENCY_S = 0.02

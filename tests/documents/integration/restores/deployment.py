@@ -16,10 +16,10 @@ from tests.harness.agent import AgentProcess, build_directory
 from tests.harness.command import pilotfish
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.regions import CONSENSUS_PORT, DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer, server_programs
 from tests.harness.process.fork_server import ForkedProcess
 from tests.harness.wait import BOUND_S, wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 POSTGRES_REGIONS = {"sqlite": (), "mixed": ("eu",), "postgres": ("eu", "us")}
 

@@ -9,7 +9,7 @@ import pytest
 from agent.documents.storage.sqlite import FILE_NAME
 from pilotfish import Sidecar, SidecarError
 from tests.harness.agent import AgentProcess
-from tests.roleplay.integration.events.test_webhooks import receiving
+from tests.harness.documents.webhook_receiver import receiving
 
 DAMAGE = {
     "entries": "UPDATE partition_entries SET data = x'c1' WHERE document LIKE '%ann%'",

@@ -7,12 +7,12 @@ import pytest
 
 from agent.cli.monitoring.dashboards import DATA
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.programs import require_program
 from tests.harness.telemetry.prometheus import prometheus
 from tests.harness.wait import wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 PANELS = {panel.title: panel for row in DATA.rows.values() for panel in row}
 

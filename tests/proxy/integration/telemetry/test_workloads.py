@@ -19,6 +19,7 @@ from agent.cli.monitoring.dashboards import DASHBOARDS
 from agent.cli.monitoring.rules import rules
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.programs import require_program
@@ -31,7 +32,6 @@ from tests.harness.redis.servers import RedisServer
 from tests.harness.telemetry.applications import EVENT, Application, Cluster
 from tests.harness.telemetry.prometheus import prometheus
 from tests.harness.wait import wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 FASTER = 30.0

@@ -10,9 +10,9 @@ import pytest
 from agent.documents.replication.core.partitions import partition_of
 from pilotfish import Update
 from tests.harness.documents.cells import Cells
+from tests.harness.documents.webhook_receiver import Receiver
 from tests.harness.wait import wait_until
 from tests.roleplay.integration.cells.conftest import crashing, texts
-from tests.roleplay.integration.events.test_webhooks import Receiver
 
 
 @pytest.fixture(scope="module")

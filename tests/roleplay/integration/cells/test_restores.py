@@ -8,9 +8,9 @@ import pytest
 from agent.documents.storage import sqlite
 from pilotfish import SidecarError, Update
 from tests.harness.documents.cells import Cells
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.wait import BOUND_S, wait_until
 from tests.roleplay.integration.cells.conftest import texts
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 pytestmark = pytest.mark.slow
 

@@ -13,9 +13,9 @@ from agent.roleplay.chat.personas.model import MESSAGE_LENGTH_MAX
 from pilotfish import Conflict, NotFound, Sidecar, TooLarge
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 
 @pytest.fixture(scope="module")

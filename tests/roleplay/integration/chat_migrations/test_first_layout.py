@@ -12,9 +12,9 @@ from pilotfish import Update
 from tests.harness.agent import AgentProcess
 from tests.harness.documents import migrating_agent
 from tests.harness.documents.regions import DocumentRegions
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.wait import wait_until
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 USERS = [f"user_{number}" for number in range(8)]
 

@@ -7,9 +7,9 @@ from pilotfish import Sidecar
 from tests.documents.integration.restores.deployment import Operator, PostgresStore, SqliteStore
 from tests.harness.completions import ScriptedModel
 from tests.harness.documents.cells import Cells
+from tests.harness.documents.webhook_receiver import receiving
 from tests.harness.wait import BOUND_S, wait_until
 from tests.roleplay.integration.cells.test_restores import readiness
-from tests.roleplay.integration.events.test_webhooks import receiving
 
 SETTLE_S = 120
 

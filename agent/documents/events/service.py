@@ -3,7 +3,7 @@
 import asyncio
 import time
 import traceback
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -13,14 +13,12 @@ from msgspec import Struct
 from agent.documents.changes import progress
 from agent.documents.destinations.receiver import Receiver
 from agent.documents.engine.jobs import State
+from agent.documents.events.events import Events
+from agent.documents.events.follower import Follower
 from agent.documents.forwarding.forwarder import Forwarder, Operation
-from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService
 from agent.documents.status import DISCOVERY_S, Status
 from agent.documents.store import NotOwnerError
-from agent.roleplay.chat.conversations.changes import ConversationChanges
-from agent.roleplay.events.events import Events, collections_of
-from agent.roleplay.events.follower import Follower
 from agent.runtime.api.errors import ApiError
 from agent.runtime.task_set import TaskSet
 
@@ -49,18 +47,17 @@ _REPEAT: Final = Operation("webhooks.repeat", Repeat, bool)
 
 
 class Webhooks:
-    def __init__(self, service: DocumentService, status: Status, scanner: Scanner, forwarder: Forwarder) -> None:
+    def __init__(self, service: DocumentService, status: Status, forwarder: Forwarder, events: Mapping[str, Events]) -> None:
         """A new webhook starts with the changes after this call, or after the replica has caught up."""
         self._service = service
         self._status = status
         self._started_at = time.monotonic()
         self._baseline: State | None = None
         self._note_baseline()
-        conversations = ConversationChanges(service, scanner)
         webhooks = service.config.webhooks
         self.receivers = {name: Receiver(name, config, partial(self._warn, name)) for name, config in webhooks.items()}
-        self._events = {name: Events(config, service, conversations) for name, config in webhooks.items()}
-        self._collections = {name: collections_of(config, service) for name, config in webhooks.items()}
+        self._events = events
+        self._collections = {name: one.collections() for name, one in events.items()}
         self._followers: dict[FeedId, tuple[Follower, asyncio.Task[None]]] = {}
         self._hand_overs = TaskSet()
         self._forwarder = forwarder

@@ -1,6 +1,7 @@
 """Fills a destination from the store. It resets the webhook's replicated progress, and the followers do the rest, through restarts."""
 
 import time
+from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
@@ -11,10 +12,10 @@ from agent.documents.api.requests import Requests, Response, path_name
 from agent.documents.changes import progress
 from agent.documents.changes.progress import Progress
 from agent.documents.engine.jobs import Phase
+from agent.documents.events.events import Events
 from agent.documents.forwarding.forwarder import Operation
 from agent.documents.replica import Replica, Write
 from agent.documents.scanner import Reader, Scanner
-from agent.roleplay.events.events import collections_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 
@@ -32,7 +33,8 @@ _RESEND: Final = Operation("webhooks.resend", ResendQuery, int)
 
 
 class ResendApi:
-    def __init__(self, requests: Requests, scanner: Scanner) -> None:
+    def __init__(self, requests: Requests, scanner: Scanner, events: Mapping[str, Events]) -> None:
+        self._events = events
         self._requests = requests
         self._service = requests.service
         self._scanner = scanner
@@ -46,10 +48,9 @@ class ResendApi:
 
     async def _run(self, call: Call, *, restarts: bool) -> Response:
         name = path_name(call)
-        webhooks = self._service.config.webhooks
-        if name not in webhooks:
-            raise ApiError(409, "conflict", f"this replica has no webhook {name!r}; it has {', '.join(webhooks) or 'none'}", NO)
-        collections = collections_of(webhooks[name], self._service)
+        if name not in self._events:
+            raise ApiError(409, "conflict", f"this replica has no webhook {name!r}; it has {', '.join(self._events) or 'none'}", NO)
+        collections = self._events[name].collections()
         is_emptied = restarts and call.plan.flag("emptied")
         query = partial(ResendQuery, webhook=name, collections=collections, restarts=restarts, is_emptied=is_emptied)
         by_owner = await self._requests.scatter(_RESEND, query, self._requests.deadline(call))

@@ -11,9 +11,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from http import HTTPStatus
 from itertools import takewhile
-from typing import Any, Final, NamedTuple
-
-from msgspec.json import decode, encode
+from typing import Final, NamedTuple
 
 from agent.core.backoff import Backoff
 from agent.core.clocks.vector import descends, merge
@@ -21,14 +19,13 @@ from agent.documents.changes import progress
 from agent.documents.changes.progress import LAPSED_S, Progress
 from agent.documents.crdt.entries import Change
 from agent.documents.damage import readable_version
-from agent.documents.destinations.index_mappings import texts_in
-from agent.documents.destinations.interfaces import Attempt, IndexUpdate, Message, is_accepted, iso_timestamp
+from agent.documents.destinations.interfaces import Attempt, Message, is_accepted
 from agent.documents.destinations.receiver import Receiver
+from agent.documents.events.events import Event, Events, digest_of
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica, Write
 from agent.documents.service import DocumentService
 from agent.documents.store import Need, NotOwnerError
-from agent.roleplay.events.events import Event, Events, digest_of
 from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 
@@ -45,48 +42,6 @@ _CONTENT_REFUSED: Final = frozenset({400, 409, 413, 422, 500})
 """The statuses that may concern only one event."""
 FRESH_S: Final = 1.0
 """The rest of a backlog is checked this often and built again after a change, so that it leaves out what has been erased meanwhile."""
-_ITSELF: Final = ""
-"""The name of the entry for a document, a room, or a conversation's metadata."""
-
-
-def _entry_name(message_id: str) -> str:
-    return f"message/{message_id}"
-
-
-def _texts(value: object) -> list[str]:
-    return list(texts_in(decode(encode(value))))  # parts of it may be raw JSON
-
-
-def index_update(event: Event, changed_at: float) -> IndexUpdate:
-    """Turn events into updates of a search index, which holds the current state: one entry for each document, room, conversation and
-    message.
-
-    An index that held the events themselves would keep deleted and erased data.
-    """
-    kind, _, action = event.type.partition(".")
-    timestamp = iso_timestamp(changed_at)
-    if kind == "conversation":
-        return IndexUpdate({}, keep_only=()) if action == "deleted" else _of_conversation(event, timestamp)
-    if action == "deleted":
-        return IndexUpdate({_ITSELF: None})
-    return IndexUpdate({_ITSELF: {"type": kind, "timestamp": timestamp, "text": _texts(event.data.get("value")), **event.data}})
-
-
-def _of_conversation(event: Event, timestamp: str) -> IndexUpdate:
-    data = event.data
-    common = {"timestamp": timestamp, "persona": data["persona"], "conversation": data["conversation"]}
-    entries: dict[str, dict[str, Any] | None] = dict.fromkeys(map(_entry_name, data["deleted"] or ()))
-    if "metadata" in data:
-        entries[_ITSELF] = {"type": "conversation", **common, "metadata": data["metadata"], "text": _texts(data["metadata"])}
-    for message in event.messages:
-        fields = decode(message)
-        message_id = fields.get("id") if isinstance(fields, dict) else None
-        if message_id is not None:  # without one, as the document API can write it, the entry could never be deleted
-            texts = list(texts_in([fields.get("content"), fields.get("metadata")]))
-            entries[_entry_name(message_id)] = {"type": "message", **common, "id": str(message_id), "message": fields, "text": texts}
-    if event.message_ids is None:
-        return IndexUpdate(entries)
-    return IndexUpdate(entries, keep_only=[_ITSELF, *map(_entry_name, event.message_ids)])
 
 
 class Delivery:
@@ -149,13 +104,13 @@ class Delivery:
             if not is_accepted(attempt.status):
                 return attempt
             remaining.popleft()
-            if time.monotonic() > fresh_until and any(later.messages for later in remaining):
+            if time.monotonic() > fresh_until and any(later.parts for later in remaining):
                 break
         return None
 
     async def _post(self, event: Event, version: dict[str, int], receiver: Receiver) -> Attempt:
         """An event that is too large for the receiver is sent as smaller ones."""
-        update = index_update(event, self.changed_at) if receiver.is_index else None
+        update = event.index_update(self.changed_at) if receiver.is_index else None
         message = Message(event.id(receiver.name, version), event.type, event.key, event.body(self.changed_at), update)
         self.request = asyncio.create_task(receiver.send(message))
         attempt = await shielded(self.request)
@@ -165,7 +120,7 @@ class Delivery:
                 if not is_accepted(attempt.status):
                     break
         if is_accepted(attempt.status):
-            self._delivered.update(map(digest_of, event.messages))
+            self._delivered.update(map(digest_of, event.parts))
         return attempt
 
 

@@ -1,24 +1,27 @@
-"""Builds a changed document's events from its current state, so a retry never sends data that has been erased since."""
+"""The change events of conversations and rooms. `agent.documents.events` sends them, together with those of plain documents."""
 
 from collections.abc import Iterator, Sequence, Set
+from dataclasses import dataclass, replace
 from functools import partial
-from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from msgspec import Raw
 from msgspec.json import decode, encode
 
-from agent.core.clocks.vector import Vector, descends
+from agent.core.clocks.vector import Vector
 from agent.documents.config import DocumentWebhook
 from agent.documents.crdt.document import Document
 from agent.documents.crdt.entries import Entry, is_covered
 from agent.documents.crdt.partial import Selection
 from agent.documents.destinations.config import ELASTICSEARCH
-from agent.documents.destinations.interfaces import iso_timestamp
+from agent.documents.destinations.index_mappings import texts_in
+from agent.documents.destinations.interfaces import IndexUpdate, iso_timestamp
 from agent.documents.erasure.deletion import events_per_step
+from agent.documents.events.events import ITSELF, Event, Events, digest_of, texts_of
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
 from agent.documents.replication.core.partitions import partition_of
+from agent.documents.scanner import Scanner
 from agent.documents.service import DocumentService, Versioned
 from agent.documents.store import Need
 from agent.documents.yjs.versions import SUFFIX as VERSIONS_SUFFIX
@@ -30,7 +33,6 @@ from agent.roleplay.chat.personas.layout import LAYOUT
 from agent.roleplay.chat.personas.model import COLLECTION as PERSONAS
 
 ROOMS: Final = "rooms"
-VALUE_BYTES_MAX: Final = 1024 * 1024
 MESSAGES_PER_EVENT: Final = 100
 MESSAGE_BYTES_PER_EVENT: Final = 64 * 1024
 """With a conversation's metadata, an event then stays below 100 KiB, a common limit of web frameworks."""
@@ -72,49 +74,60 @@ class ConversationScan:
         return replica.events_after(self._key, last, count)
 
 
-class Event(NamedTuple):
-    type: str
-    data: dict[str, Any]
+def _entry_name(message_id: str) -> str:
+    return f"message/{message_id}"
+
+
+@dataclass(frozen=True)
+class ConversationEvent(Event):
     message_ids: Sequence[str] | None = None
     """All of the conversation's, for a search index, if the event cannot tell which were deleted."""
 
     @property
-    def key(self) -> str:
-        """The document's collection and public ID."""
-        if "conversation" in self.data:
-            return f"{PERSONAS}/{ids.conversation_id(self.data['persona'], self.data['conversation'])}"
-        if "room" in self.data:
-            return f"{ROOMS}/{self.data['room']}"
-        return f"{self.data['collection']}/{self.data['id']}"
-
-    @property
-    def messages(self) -> Sequence[Raw]:
+    def parts(self) -> Sequence[Raw]:
         messages: Sequence[Raw] = self.data.get("messages", ())
         return messages
 
-    def id(self, webhook: str, version: Vector) -> str:
-        """A retry of an unchanged event has the same ID."""
-        source = encode((webhook, sorted(version.items()))) + encode({"type": self.type, "data": self.data})
-        return f"msg_{blake2b(source, digest_size=16).hexdigest()}"
-
-    def body(self, changed_at: float) -> bytes:
-        return encode({"type": self.type, "timestamp": iso_timestamp(changed_at), "data": self.data})
+    def _with_messages(self, messages: Sequence[Raw]) -> Event:
+        return ConversationEvent(self.type, self.key, {**self.data, "messages": messages})
 
     def smaller(self) -> list[Event]:
-        """The events that replace one which the receiver found too large. Empty if it cannot shrink."""
-        messages = self.messages
+        messages = self.parts
         if len(messages) > 1:
             middle = len(messages) // 2
-            return [Event(self.type, {**self.data, "messages": half}) for half in (messages[:middle], messages[middle:])]
+            return [self._with_messages(messages[:middle]), self._with_messages(messages[middle:])]
         if messages and (shortened := _truncated(messages[0])) != messages[0]:
-            return [Event(self.type, {**self.data, "messages": [shortened]})]
-        if self.data.get("value") is not None:
-            return [Event(self.type, {"collection": self.data["collection"], "id": self.data["id"]})]
+            return [self._with_messages([shortened])]
         return []
 
+    def after_move(self) -> list[Event]:
+        """Keep only the messages that have yet to move.
 
-def digest_of(message: Raw) -> bytes:
-    return blake2b(message, digest_size=12).digest()
+        Skipping those too would record them as delivered, and their new place would not send them either.
+        """
+        if not self.parts:
+            return []
+        kept = {name: self.data[name] for name in ("persona", "conversation", "messages")}
+        return [ConversationEvent(self.type, self.key, {**kept, "deleted": ()})]
+
+    def index_update(self, changed_at: float) -> IndexUpdate:
+        """A search index has one entry for the conversation's metadata, and one for each message."""
+        if self.type == "conversation.deleted":
+            return IndexUpdate({}, keep_only=())
+        data = self.data
+        common = {"timestamp": iso_timestamp(changed_at), "persona": data["persona"], "conversation": data["conversation"]}
+        entries: dict[str, dict[str, Any] | None] = dict.fromkeys(map(_entry_name, data["deleted"] or ()))
+        if "metadata" in data:
+            entries[ITSELF] = {"type": "conversation", **common, "metadata": data["metadata"], "text": texts_of(data["metadata"])}
+        for message in self.parts:
+            fields = decode(message)
+            message_id = fields.get("id") if isinstance(fields, dict) else None
+            if message_id is not None:  # without one, as the document API can write it, the entry could never be deleted
+                texts = list(texts_in([fields.get("content"), fields.get("metadata")]))
+                entries[_entry_name(message_id)] = {"type": "message", **common, "id": str(message_id), "message": fields, "text": texts}
+        if self.message_ids is None:
+            return IndexUpdate(entries)
+        return IndexUpdate(entries, keep_only=[ITSELF, *map(_entry_name, self.message_ids)])
 
 
 def _truncated(message: Raw) -> Raw:
@@ -139,29 +152,19 @@ def _batches(messages: Sequence[Raw]) -> Iterator[list[Raw]]:
     yield batch
 
 
-def _only_messages(event: Event) -> Event:
-    kept = {name: event.data[name] for name in ("persona", "conversation", "messages")}
-    return Event(event.type, {**kept, "deleted": ()})
-
-
-def collections_of(config: DocumentWebhook, service: DocumentService) -> list[str]:
-    """The collections to follow, of those that this region may hold."""
-    names = set(config.collections)
-    if config.conversations:
-        names.add(PERSONAS)
-    if config.rooms:
-        names.add(ROOMS)
-    return sorted(name for name in names if service.config.allows(name, service.region))
-
-
-class Events:
-    """Selects and describes the changes that one webhook receives."""
-
-    def __init__(self, config: DocumentWebhook, service: DocumentService, conversations: ConversationChanges) -> None:
-        self._config = config
-        self._service = service
-        self._conversations = conversations
+class RoleplayEvents(Events):
+    def __init__(self, config: DocumentWebhook, service: DocumentService, scanner: Scanner) -> None:
+        super().__init__(config, service)
+        self._conversations = ConversationChanges(service, scanner)
         self._is_for_index = config.kind == ELASTICSEARCH
+
+    def _selected_collections(self) -> set[str]:
+        names = super()._selected_collections()
+        if self._config.conversations:
+            names.add(PERSONAS)
+        if self._config.rooms:
+            names.add(ROOMS)
+        return names
 
     def _is_conversation(self, key: DocumentKey) -> bool:
         return self._config.conversations and bool(ids.conversation_name(key))
@@ -170,43 +173,19 @@ class Events:
         if key.collection == ROOMS and VERSIONS_SUFFIX in key.id:
             return False
         is_selected = key.collection != PERSONAS or PERSONAS in self._config.collections or self._is_conversation(key)
-        return is_selected and ids.public(key.id).startswith(self._config.prefix)
+        return is_selected and super().covers(key)
 
-    async def is_unchanged(self, key: DocumentKey, since: Vector) -> bool:
-        current = await self._service.inspect(key, lambda document: None, Selection())
-        return descends(since, current.version)
-
-    async def must_wait(self, key: DocumentKey, after: Vector) -> bool:
-        """Return whether the document may be a copy that a move or a restore has left in this cell."""
-        residency = self._service.residency
-        return residency is not None and await residency.may_be_outdated(key, after)
-
-    async def of(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
-        """What has changed beyond `after`, without the messages whose digests are in `delivered`. The version is how far that reaches."""
-        built = await self._build(key, after, delivered, everything=everything)
-        if LAYOUT.locate(key) == key and not await self._is_in_other_cell(key):
-            return built
-        # Moving a conversation looks like deleting it here, so only messages that have yet to move are sent. Skipping those too would
-        # record them as delivered, and their new place would not send them either.
-        events = [_only_messages(event) for event in built.value if event.messages]
-        return Versioned(events, built.version)
-
-    async def _is_in_other_cell(self, key: DocumentKey) -> bool:
-        residency = self._service.residency
-        return residency is not None and await self._service.on_replica(key.partition, lambda replica: residency.is_away(replica, key))
+    async def _has_moved(self, key: DocumentKey) -> bool:
+        return LAYOUT.locate(key) != key or await super()._has_moved(key)
 
     async def _build(self, key: DocumentKey, after: dict[str, int], delivered: Set[bytes], *, everything: bool) -> Versioned[list[Event]]:
         if self._is_conversation(key):
             return await self._of_conversation(key, after, delivered, everything=everything)
         if key.collection == ROOMS:
             exists, version, _ = await self._exists(key)
-            return Versioned([Event("room.changed" if exists else "room.deleted", {"room": key.id})], version)
-        document, version, _ = await self._service.read(key)
-        data = document.response()
-        kind = "document.deleted" if data["value"] is None else "document.changed"
-        if document.size() > VALUE_BYTES_MAX:
-            data = {"collection": key.collection, "id": ids.public(key.id)}
-        return Versioned([Event(kind, data)], version)
+            kind = "room.changed" if exists else "room.deleted"
+            return Versioned([Event(kind, f"{ROOMS}/{key.id}", {"room": key.id})], version)
+        return await super()._build(key, after, delivered, everything=everything)
 
     async def _exists(self, key: DocumentKey) -> Versioned[bool]:
         return await self._service.inspect(key, lambda document: document.exists, Selection())
@@ -216,10 +195,11 @@ class Events:
     ) -> Versioned[list[Event]]:
         persona, _, name = ids.parse(key.id)
         names = {"persona": persona, "conversation": name}
+        event_key = f"{PERSONAS}/{ids.conversation_id(persona, name)}"
         scan = ConversationScan(self._service, key)
         found = None if everything else await self._conversations.difference(key, after, announced=False)
         delta, version, _ = found or await scan.written_since(after, everything=everything)
-        deletion = Event("conversation.deleted", names)
+        deletion = ConversationEvent("conversation.deleted", event_key, names)
         if delta.reset and delta.metadata is None:
             return Versioned([deletion], version)
         reached = version if delta.reset else delta.seen
@@ -230,10 +210,10 @@ class Events:
         common: dict[str, Any] = {**names, "deleted": None if delta.reset else delta.deleted}
         if delta.metadata is not None:
             common["metadata"] = delta.metadata
-        events = [Event("conversation.changed", {**common, "messages": batch}) for batch in _batches(delta.messages)]
+        events = [ConversationEvent("conversation.changed", event_key, {**common, "messages": batch}) for batch in _batches(delta.messages)]
         if delta.reset and self._is_for_index:
-            events[0] = events[0]._replace(message_ids=scan.message_ids)
+            events[0] = replace(events[0], message_ids=scan.message_ids)
         if not delta.messages and not (await self._exists(key)).value:
             # An erasure removes a conversation's content instead of deleting it, and its name may be the user's.
             events = [deletion] if self._is_for_index else [*events, deletion]
-        return Versioned(events, reached)
+        return Versioned(list(events), reached)
