@@ -129,6 +129,7 @@ MOVED = {
     "agent.documents.yjs": "agent.roleplay.rooms.storage.documents",
     "agent.documents.yjs_entries": "agent.roleplay.rooms.storage.entries",
     "agent.documents.yjs_versions": "agent.roleplay.rooms.storage.versions",
+    "agent.roleplay.chat.embeddings.meaning": "agent.documents.search.meaning",
     "agent.roleplay.chat.scoring.meaning": "agent.documents.search.meaning",
     "agent.roleplay.events": "agent.documents.events",
 }
