@@ -24,6 +24,6 @@ and search indexes. docs/internals/document-replication.md explains the protocol
 - Changes apply in causal order, and replicas that have the same changes hold the same documents.
 - Only `migrations` knows the formats of earlier releases.
 
-**Interface.** Chat, rooms and scenes use `interface`, the keys, and the data types in `crdt`, `yjs` and `search`.
+**Interface.** Chat, rooms and scenes use `interface`, `text_index`, the keys, and the data types in `crdt`, `yjs` and `search`.
 They describe their changes by extending `events.events`. Cells and backups, which move stored data, also use the lower layers.
 """

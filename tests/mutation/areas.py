@@ -69,7 +69,13 @@ AREAS = {
         ],
     ),
     "context": Area(
-        ["roleplay/chat/search/*.py", "roleplay/chat/scoring/*.py", "roleplay/chat/indexes/*.py", "documents/search/*.py"],
+        [
+            "roleplay/chat/search/*.py",
+            "roleplay/chat/scoring/*.py",
+            "roleplay/chat/indexes/*.py",
+            "documents/search/*.py",
+            "documents/text_index/*.py",
+        ],
         [
             "documents/unit/search",
             "roleplay/unit/search",

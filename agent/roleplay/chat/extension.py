@@ -12,8 +12,9 @@ from agent.documents.interface.jobs import Replica
 from agent.documents.interface.routes import Extension
 from agent.documents.interface.service import Rendered
 from agent.documents.keys import DocumentKey, persona_in
+from agent.documents.text_index import log_index
 from agent.roleplay.chat.conversations import branches
-from agent.roleplay.chat.indexes import message_index, vector_rows
+from agent.roleplay.chat.indexes import vector_rows
 from agent.roleplay.chat.indexes.memory_model import is_memory, section_key
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, ownership
@@ -78,7 +79,7 @@ class ChatExtension(Extension):
         return ownership.persona_documents(replica, user)
 
     def drop_derived(self, replica: Replica, key: DocumentKey) -> bool:
-        return key.collection == COLLECTION and (message_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))
+        return key.collection == COLLECTION and (log_index.drop_some(replica, key) or vector_rows.drop_some(replica, key))
 
     def can_push(self, key: DocumentKey, document: Document, added: list[Entry]) -> bool:
         return key.collection != COLLECTION or not branches.hides_any(document, added)

@@ -131,6 +131,10 @@ MOVED = {
     "agent.documents.yjs_versions": "agent.roleplay.rooms.storage.versions",
     "agent.roleplay.chat.embeddings.meaning": "agent.documents.search.meaning",
     "agent.roleplay.chat.scoring.meaning": "agent.documents.search.meaning",
+    "agent.roleplay.chat.indexes.message_index": "agent.documents.text_index.log_index",
+    "agent.roleplay.chat.search.message_index": "agent.documents.text_index.log_index",
+    "agent.roleplay.chat.message_index": "agent.documents.text_index.log_index",
+    "agent.documents.personas.message_index": "agent.documents.text_index.log_index",
     "agent.roleplay.events": "agent.documents.events",
 }
 """The same for whole modules and packages."""

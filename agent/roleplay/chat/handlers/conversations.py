@@ -20,6 +20,7 @@ from agent.documents.interface.scans import Scanner
 from agent.documents.interface.service import Changed, DocumentService, NotOwnerError, State, Versioned
 from agent.documents.interface.subjects import Fence, Start, erased_since
 from agent.documents.keys import DocumentKey, check_name, persona_subject
+from agent.documents.text_index import log_index
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations import forgetting, history, importing, recency, redaction, repeated_imports
 from agent.roleplay.chat.conversations.changes import ConversationChanges, Delta, parse_cursor
@@ -27,7 +28,6 @@ from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.conversations.listing import PAGE_MAX, ConversationListing, ConversationQuery
 from agent.roleplay.chat.conversations.pruning import Pruner
 from agent.roleplay.chat.handlers.writes import ConversationWrite, Guard, MessageAddition, own_writer
-from agent.roleplay.chat.indexes import message_index
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, model
 from agent.roleplay.chat.personas.layout import ChatRequests
@@ -90,7 +90,7 @@ class FollowUps:
             after: EntryId | None = ("", 0, 0)
             with suppress(ApiError, NotOwnerError):
                 while after is not None:
-                    check = partial(message_index.check_next, key=key, after=after)
+                    check = partial(log_index.check_next, key=key, after=after)
                     after = await self._service.on_replica(key.partition, check, Phase.WRITE)
         self._checking.remove(key)
 

@@ -1,4 +1,4 @@
-"""Defines the stored index rows of messages, memories and vectors.
+"""Defines the stored index rows of memories, summaries and vectors.
 
 `persona_index` keeps them in step with each change of a document.
 """

@@ -9,9 +9,10 @@ from agent.documents.interface.jobs import Replica, UnfinishedError
 from agent.documents.interface.terms import CollectionIndex, Term
 from agent.documents.keys import DocumentKey
 from agent.documents.search import words
+from agent.documents.text_index import log_index
 from agent.roleplay.chat.conversations import branch_gaps, deleted_branches, deleted_messages, forgetting, recency
 from agent.roleplay.chat.conversations.deleted_branches import DeletedBranches
-from agent.roleplay.chat.indexes import memory_model, message_index, summary_rows, vector_rows
+from agent.roleplay.chat.indexes import memory_model, summary_rows, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
 from agent.roleplay.chat.personas import ids
 
@@ -102,7 +103,7 @@ class PersonaIndex(CollectionIndex[Replica]):
     def drop_removed(self, replica: Replica, key: DocumentKey, removal: Removal, change: Change | None) -> None:
         """Take the removed messages out of the conversation's vectors and words."""
         vector_rows.drop_messages(replica, key, removal.message_ids)
-        if message_index.drop_removed(replica, key, change):
+        if log_index.drop_removed(replica, key, change):
             self.awaiting_check.append(key)
 
     def repair(self, replica: Replica, key: DocumentKey) -> None:

@@ -11,7 +11,7 @@ from agent.documents.interface.scans import id_scans
 from agent.documents.keys import DocumentKey
 from agent.documents.search import words
 from agent.documents.stored_names import MarkerPath
-from agent.roleplay.chat.indexes.message_index import decode_manifest, manifest_name
+from agent.documents.text_index.log_index import decode_manifest, manifest_name
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex, Removal
 from agent.roleplay.chat.migrations.first_layout import is_vacated
 from agent.roleplay.chat.personas import ids

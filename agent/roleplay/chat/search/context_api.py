@@ -41,9 +41,9 @@ from agent.runtime.api.errors import bad
 
 if TYPE_CHECKING:
     from agent.documents.search.vectors import VectorSet
+    from agent.documents.text_index.postings import Hit
     from agent.roleplay.chat.search.corpus import Corpus
     from agent.roleplay.chat.search.later_mentions import Statement
-    from agent.roleplay.chat.search.postings import Hit
 
 PINS_BYTES_MAX: Final = 128_000
 BACKGROUND_SHARE: Final = 0.25

@@ -11,14 +11,18 @@ from functools import cached_property
 from itertools import accumulate, chain
 from typing import Final, NamedTuple
 
+from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.keys import DocumentKey
 from agent.documents.search import relevance
 from agent.documents.search.posting_runs import COUNT_BITS, COUNT_MAX, Run, with_run
 from agent.documents.search.relevance import Array, Occurrences, Population, Texts, numpy
 from agent.documents.search.vectors import Nearest
+from agent.documents.text_index import postings
+from agent.documents.text_index.postings import Hit, Searched
+from agent.roleplay.chat.conversations.conversation_model import MESSAGES
+from agent.roleplay.chat.conversations.forgetting import fingerprint_of
+from agent.roleplay.chat.conversations.stored_message import merge_versions
 from agent.roleplay.chat.scoring.prompt_scores import PromptScorer
-from agent.roleplay.chat.search import postings
-from agent.roleplay.chat.search.postings import Hit, Searched
 
 PAUSE_S: Final = 6 * 3600
 SHORTLIST_REACH: Final = 3
@@ -37,6 +41,15 @@ class Part(NamedTuple):
     origin: str
     size: int
     first_row: int
+
+
+def read_message(entry: Entry) -> postings.Message | None:
+    """Tell the index what a conversation's entry says."""
+    if entry.kind != Kind.LOG or entry.path != MESSAGES:
+        return None
+    message = merge_versions([entry])
+    text = message.content if isinstance(message.content, str) else ""
+    return postings.Message(text, fingerprint_of(message), message.time)
 
 
 def _with_joined_end(parts: list[Part]) -> list[Part]:

@@ -13,10 +13,10 @@ from typing import Final, NamedTuple
 from agent.documents.search import relevance
 from agent.documents.search.relevance import Occurrences, numpy
 from agent.documents.search.words import Word, asks, names_in, plain_words, sentences_of
+from agent.documents.text_index.postings import Hit
 from agent.roleplay.chat.personas.context_model import ContextQuery, Passage
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
 from agent.roleplay.chat.search.corpus import Corpus
-from agent.roleplay.chat.search.postings import Hit
 
 STATEMENTS_MAX: Final = 4
 PASSAGES_MAX: Final = 8

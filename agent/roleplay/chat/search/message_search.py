@@ -1,4 +1,4 @@
-"""Searches conversations through their `message_index`, with the words and scores of recall by text.
+"""Searches conversations through their `log_index`, with the words and scores of recall by text.
 
 Each match is read from its conversation, so a message that was replaced during the search, or is on another branch, is left out.
 """
@@ -38,8 +38,8 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 
 if TYPE_CHECKING:
-    from agent.roleplay.chat.search.message_indexer import Indexer
-    from agent.roleplay.chat.search.postings import Hit, Searched, Wanted
+    from agent.documents.text_index.log_indexer import Indexer
+    from agent.documents.text_index.postings import Hit, Searched, Wanted
 
 HITS_PER_READ_MAX: Final = 100
 REBUILD_INTERVAL_S: Final = 2.0
@@ -133,7 +133,7 @@ class MessageSearch:
     ) -> Versioned[list[Searched]]:
         """The current segments that have messages, with the pages that are `Wanted`."""
         await import_scoring()
-        from agent.roleplay.chat.search.postings import Wanted
+        from agent.documents.text_index.postings import Wanted
 
         wanted = Wanted(terms, prefixes, loaded)
         by_partition = defaultdict(list)
@@ -145,14 +145,15 @@ class MessageSearch:
 
     async def _current_segments(self, partition: int, keys: list[DocumentKey], wanted: Wanted) -> Versioned[list[Searched]]:
         """Indexing goes on if the search times out, and the next search of these conversations waits for it."""
-        from agent.roleplay.chat.search import message_indexer
+        from agent.documents.text_index import log_indexer
+        from agent.roleplay.chat.search.corpus import read_message
 
         while earlier := {self._indexing[key] for key in keys if key in self._indexing}:
             await asyncio.wait(earlier)
-        (loaded,) = await self._scanner.run([partition], partial(message_indexer.load, keys=keys, wanted=wanted))
+        (loaded,) = await self._scanner.run([partition], partial(log_indexer.load, keys=keys, wanted=wanted))
         read = await self._service.inspect_each(list(loaded.outdated), _version_and_count, Selection(), if_damaged=lambda _: ({}, 0))
         indexers = [
-            message_indexer.Indexer(message_indexer.Conversation(key, version, count), manifest, loaded.pages, wanted)
+            log_indexer.Indexer(log_indexer.Log(key, version, count, read_message), manifest, loaded.pages, wanted)
             for (key, manifest), (version, count) in zip(loaded.outdated.items(), read.value, strict=True)
             if count
         ]
@@ -172,10 +173,10 @@ class MessageSearch:
             task.exception()  # the next search meets the same failure, and reports it
 
     async def _catch_up(self, partition: int, indexers: list[Indexer]) -> None:
-        from agent.roleplay.chat.search import message_indexer
+        from agent.documents.text_index import log_indexer
 
         while indexers := [indexer for indexer in indexers if not indexer.is_current]:
-            (advanced,) = await self._scanner.run([partition], partial(message_indexer.step, indexers=indexers), slow=True)
+            (advanced,) = await self._scanner.run([partition], partial(log_indexer.step, indexers=indexers), slow=True)
             try:
                 await self._service.on_replica(partition, partial(_store, indexers=advanced), Phase.WRITE)
                 for indexer in advanced:

@@ -9,6 +9,7 @@ from agent.documents.search.meaning import Meaning
 from agent.documents.search.relevance import Array, Occurrences, numpy
 from agent.documents.search.vectors import VectorSet
 from agent.documents.search.words import ABOUT_SPEAKER, ASKS, Word, terms_of
+from agent.documents.text_index.postings import Hit
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.personas.context_model import ContextQuery
 from agent.roleplay.chat.scoring import early_statements
@@ -16,7 +17,6 @@ from agent.roleplay.chat.scoring.periods import Period
 from agent.roleplay.chat.scoring.prompt_scores import CLOSE_TEXTS_MAX, PROMPT_WORDS_MAX, closeness_of
 from agent.roleplay.chat.scoring.topics import Topic
 from agent.roleplay.chat.search.corpus import Corpus
-from agent.roleplay.chat.search.postings import Hit
 
 CANDIDATES_MAX: Final = 1024
 SHORTLIST_FROM: Final = 4096

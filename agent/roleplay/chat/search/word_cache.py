@@ -29,8 +29,8 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.shielding import shielded
 
 if TYPE_CHECKING:
+    from agent.documents.text_index.postings import Searched
     from agent.roleplay.chat.search.corpus import Corpus
-    from agent.roleplay.chat.search.postings import Searched
 
 LOADING_WAIT_S: Final = 0.2
 """If a corpus takes longer to load, searches meanwhile read the pages of their own terms."""
@@ -86,13 +86,14 @@ def _ends_reply(edit: Edit) -> bool:
 
 
 def _with_appended(corpus: Corpus, appended: dict[DocumentKey, dict[str, Entry]]) -> Corpus:
-    from agent.roleplay.chat.search import postings
+    from agent.documents.text_index import postings
+    from agent.roleplay.chat.search.corpus import read_message
 
     searched = []
     for key, messages in appended.items():
         in_order = sorted(messages.values(), key=lambda entry: entry.id)
         for _, entries in groupby(in_order, lambda entry: entry.id[0]):
-            built = postings.build_in_memory(key, list(entries))
+            built = postings.build_in_memory(key, list(entries), read_message)
             searched.append(built._replace(segment=replace(built.segment, name=postings.UNSTORED)))
     return corpus.updated([], searched)
 
@@ -203,7 +204,7 @@ class WordCache(Section[_Entry]):
 
     async def _extended(self, corpus: Corpus, scope: Scope, searched: list[Searched], changed: set[DocumentKey]) -> Corpus:
         """With all postings of these segments. The conversation of one that is not stored counts as changed."""
-        from agent.roleplay.chat.search import postings
+        from agent.documents.text_index import postings
 
         read = partial(postings.read, segments=[one.segment for one in searched], wanted=postings.Wanted(None, []))
         (pages,) = await self._scanner.run([scope.partition], read)

@@ -24,20 +24,21 @@ from agent.documents.search import words
 from agent.documents.status import Status
 from agent.documents.storage.postgres import PostgresDatabase
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.text_index import log_index, log_indexer, postings
 from agent.features.documents.extensions import EXTENSIONS
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.conversations import conversation_model
 from agent.roleplay.chat.handlers.conversations import ConversationApi
 from agent.roleplay.chat.handlers.personas import PersonaApi
 from agent.roleplay.chat.handlers.user_chats import UserChatApi
-from agent.roleplay.chat.indexes import memory_cache, memory_model, message_index
+from agent.roleplay.chat.indexes import memory_cache, memory_model
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.memories import recall as recall_module
 from agent.roleplay.chat.memories.recall import Recall
 from agent.roleplay.chat.memories.writes import Memories
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.replies.live import Replies
-from agent.roleplay.chat.search import message_indexer, message_search, postings
+from agent.roleplay.chat.search import message_search
 from agent.roleplay.chat.search.searches import Searches
 from tests.documents.integration.store.test_service import running
 from tests.harness.postgres.server import PostgresServer
@@ -120,8 +121,8 @@ def indexed(monkeypatch):
 
 
 def test_search_agrees_with_the_messages(tmp_path, monkeypatch):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 7)
-    monkeypatch.setattr(message_indexer, "STEP_BYTES", 2 * message_indexer.SEGMENT_COST_BYTES)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 7)
+    monkeypatch.setattr(log_indexer, "STEP_BYTES", 2 * log_indexer.SEGMENT_COST_BYTES)
     monkeypatch.setattr(postings, "PAGE_POSTINGS", 2)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "竜", "oak"]
 
@@ -192,9 +193,9 @@ def test_a_long_chat_is_kept_and_indexed_once(tmp_path, indexed):
 
 @pytest.mark.parametrize("interruption", ["crash", "deletion"])
 def test_a_segment_that_is_stored_in_steps_counts_only_when_whole(tmp_path, monkeypatch, indexed, interruption):
-    monkeypatch.setattr(message_indexer, "STORE_ROWS", 8)
+    monkeypatch.setattr(log_indexer, "STORE_ROWS", 8)
     monkeypatch.setattr(postings, "PAGE_POSTINGS", 2)
-    store_more = message_indexer.Indexer.store_more
+    store_more = log_indexer.Indexer.store_more
 
     def interrupt(indexer, replica):
         if interruption == "crash":
@@ -206,7 +207,7 @@ def test_a_segment_that_is_stored_in_steps_counts_only_when_whole(tmp_path, monk
         async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
             await chats.import_texts("ann/1", "ann", ["amber", *(f"line {number}" for number in range(1, 30))])
             with monkeypatch.context() as patch:
-                patch.setattr(message_indexer.Indexer, "store_more", interrupt)
+                patch.setattr(log_indexer.Indexer, "store_more", interrupt)
                 assert await chats.search("ann", "7") == {"i7"}
             if interruption == "deletion":
                 assert not await chats.stores("line")
@@ -219,7 +220,7 @@ def test_a_segment_that_is_stored_in_steps_counts_only_when_whole(tmp_path, monk
 
 @pytest.mark.parametrize("removal", ["deletion", "erasure"])
 def test_the_index_of_a_long_chat_goes_a_segment_at_a_time(tmp_path, monkeypatch, removal):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 50)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 50)
     counts = []
 
     async def scenario():
@@ -245,8 +246,8 @@ def test_the_index_of_a_long_chat_goes_a_segment_at_a_time(tmp_path, monkeypatch
 
 
 def test_a_long_index_loses_the_former_text_of_a_deleted_message(tmp_path, monkeypatch):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
-    monkeypatch.setattr(message_index, "CHECKED_ENTRIES_MAX", 5)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 5)
+    monkeypatch.setattr(log_index, "CHECKED_ENTRIES_MAX", 5)
 
     async def scenario():
         async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
@@ -262,7 +263,7 @@ def test_a_long_index_loses_the_former_text_of_a_deleted_message(tmp_path, monke
 
 @pytest.mark.parametrize("removal", ["message", "alternative", "forgotten"])
 def test_removing_one_text_takes_its_words_and_keeps_the_rest_of_the_index(tmp_path, monkeypatch, indexed, removal):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 5)
 
     async def scenario():
         async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
@@ -338,7 +339,7 @@ def test_an_outdated_index_is_rebuilt_without_a_search(tmp_path, monkeypatch, in
     async def scenario():
         with monkeypatch.context() as former:
             former.setattr(words, "VERSION", 1)
-            former.setattr(message_index.manifest_name, "__defaults__", (1,))
+            former.setattr(log_index.manifest_name, "__defaults__", (1,))
             former.setattr(PersonaIndex, "version", "w1")
             former.setattr(memory_model, "terms_of", lambda _: [7])
             async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:
@@ -359,8 +360,8 @@ def test_an_outdated_index_is_rebuilt_without_a_search(tmp_path, monkeypatch, in
 
 
 def test_indexing_outlasts_a_search_that_is_given_up(tmp_path, monkeypatch, indexed):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 10)
-    monkeypatch.setattr(message_indexer, "STEP_BYTES", 1)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 10)
+    monkeypatch.setattr(log_indexer, "STEP_BYTES", 1)
 
     async def scenario():
         async with chats_in(SqliteDatabase(tmp_path, "agent")) as chats:

@@ -8,9 +8,10 @@ import pytest
 
 from agent.documents.search import posting_runs
 from agent.documents.storage.sqlite import SqliteDatabase
+from agent.documents.text_index import log_indexer
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.chat.memories.recall import IndexScans, Recall
-from agent.roleplay.chat.search import message_indexer, passages, word_cache
+from agent.roleplay.chat.search import passages, word_cache
 from agent.roleplay.chat.search.context_api import ContextApi
 from tests.roleplay.integration.chat.test_message_index import chats_in, with_query
 from tests.roleplay.integration.chat.test_persona_cost import call
@@ -97,7 +98,7 @@ def test_later_mentions_follow_a_quoted_statement(ann, question, fact, change, c
 
 
 def test_the_index_in_memory_agrees_with_the_stored_one(ann, monkeypatch):
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 5)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 5)
     monkeypatch.setattr(word_cache, "STEP_WORDS", 8)
     monkeypatch.setattr(posting_runs, "RUN_POSTINGS_MAX", 40)
     monkeypatch.setattr(word_cache, "REPLACED_ROWS_MIN", 60)
@@ -128,8 +129,8 @@ def test_an_active_users_search_reads_no_index_row(ann, monkeypatch):
                 await user.chat(SCENERY[start : start + 20])
             first = await user.quoted("lantern7")
             loads = []
-            load = message_indexer.load
-            monkeypatch.setattr(message_indexer, "load", lambda rows, keys, wanted: loads.extend(keys) or load(rows, keys, wanted))
+            load = log_indexer.load
+            monkeypatch.setattr(log_indexer, "load", lambda rows, keys, wanted: loads.extend(keys) or load(rows, keys, wanted))
             assert await user.quoted("lantern7") == first and not loads
             await user.chats.add("ann/3", "mira", "A wolf howls")
             assert "A wolf howls" in await user.quoted("wolf") and not loads

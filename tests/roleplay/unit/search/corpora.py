@@ -7,11 +7,11 @@ from agent.documents.search import vectors
 from agent.documents.search.meaning import Meaning, Model
 from agent.documents.search.relevance import numpy
 from agent.documents.search.words import plain_words
+from agent.documents.text_index import postings
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.personas import ids
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.search import postings
-from agent.roleplay.chat.search.corpus import Corpus
+from agent.roleplay.chat.search.corpus import Corpus, read_message
 
 MODEL = Model(1, 2, 0.0)
 MEANING = Meaning(MODEL, [numpy.array([1, 0], "<f4").tobytes()])
@@ -33,7 +33,7 @@ def entry(sequence, text, origin="eu", time=1000):
 def segment(name, texts, first=0, times=None):
     times = times or [1000] * len(texts)
     entries = [entry(first + place, text, time=times[place]) for place, text in enumerate(texts)]
-    return postings.build_in_memory(key_of(f"ann/{name}"), entries)
+    return postings.build_in_memory(key_of(f"ann/{name}"), entries, read_message)
 
 
 def corpus_of(*chats):

@@ -14,9 +14,9 @@ from agent.documents.engine.jobs import Job, Phase
 from agent.documents.interface.service import Edit
 from agent.documents.replica import Write
 from agent.documents.storage.database import StorageError
+from agent.documents.text_index.postings import Hit
 from agent.roleplay.chat.indexes import message_cache, packed_chat
 from agent.roleplay.chat.indexes.packed_chat import PackedChat
-from agent.roleplay.chat.search.postings import Hit
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time

@@ -13,13 +13,14 @@ from msgspec.structs import replace
 from agent.documents.crdt.editor import EditError
 from agent.documents.interface.service import Edit, NotOwnerError
 from agent.documents.replication.core.partitions import partition_of
+from agent.documents.text_index import log_index, log_indexer, postings
 from agent.roleplay.chat.admission import Admission
-from agent.roleplay.chat.indexes import message_index, scopes
+from agent.roleplay.chat.indexes import scopes
 from agent.roleplay.chat.indexes.scope_cache import ScopeCache
 from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
-from agent.roleplay.chat.search import message_indexer, message_search, postings, word_cache
+from agent.roleplay.chat.search import message_search, word_cache
 from agent.roleplay.chat.search.corpus import estimated_size
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
@@ -45,7 +46,7 @@ async def search(owner, query, limit=10):
 
 async def is_indexed(owner):
     """Whether the stored index of Ann's chat is current."""
-    (loaded,) = await owner.scanner.run([KEY.partition], lambda rows: message_indexer.load(rows, [KEY], postings.Wanted([], [])))
+    (loaded,) = await owner.scanner.run([KEY.partition], lambda rows: log_indexer.load(rows, [KEY], postings.Wanted([], [])))
     return not loaded.outdated
 
 
@@ -178,7 +179,7 @@ async def test_a_branch_that_the_client_may_keep_is_marked(tmp_path):
 @in_virtual_time
 async def test_indexing_outlasts_its_search_and_is_stored_step_by_step(tmp_path, monkeypatch):
     for name in ("SEGMENT_ENTRIES_MAX", "STEP_BYTES", "STORE_ROWS"):
-        monkeypatch.setattr(message_indexer, name, 1)
+        monkeypatch.setattr(log_indexer, name, 1)
     build = Mock(wraps=postings.build)
     monkeypatch.setattr(postings, "build", build)
     async with simulated_owner(tmp_path) as owner:
@@ -194,8 +195,8 @@ async def test_indexing_outlasts_its_search_and_is_stored_step_by_step(tmp_path,
 @in_virtual_time
 async def test_a_failed_write_fails_no_search_and_is_not_tried_again_in_it(tmp_path, monkeypatch):
     write = Mock(side_effect=EditError("full", "injected"))
-    monkeypatch.setattr(message_index, "replace_manifest", write)
-    monkeypatch.setattr(message_indexer, "STEP_BYTES", 1)
+    monkeypatch.setattr(log_index, "replace_manifest", write)
+    monkeypatch.setattr(log_indexer, "STEP_BYTES", 1)
     async with simulated_owner(tmp_path) as owner:
         await owner.say("wolf")
         assert list(await search(owner, "wolf")) == ["wolf"] and not await is_indexed(owner)

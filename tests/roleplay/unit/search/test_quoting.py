@@ -8,13 +8,13 @@ from msgspec import ValidationError, convert
 from msgspec.json import encode
 
 from agent.documents.search.words import query_words
+from agent.documents.text_index.postings import Hit
 from agent.roleplay.chat.indexes.speech import passage_of
 from agent.roleplay.chat.personas.context_model import ContextQuery, Fact, Passage
 from agent.roleplay.chat.scoring.fingerprints import fingerprint, without_reasoning
 from agent.roleplay.chat.scoring.topics import topics_of
 from agent.roleplay.chat.search.context_api import ChatsQuery, PassageReader, shortened
 from agent.roleplay.chat.search.message_search import Match, Shown
-from agent.roleplay.chat.search.postings import Hit
 from tests.harness.chat_clients.virtual_time import offloads, simulate
 from tests.roleplay.unit.search.corpora import entry, key_of
 

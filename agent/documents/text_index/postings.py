@@ -1,4 +1,4 @@
-"""The contents of a segment of `message_index`: a directory of its messages, and one posting for each different term of each message.
+"""The contents of a segment of `log_index`: a directory of its messages, and one posting for each different term of each message.
 
 A term selects its posting's page, and each page is one index row. A search therefore reads a segment's directory, and one row for each
 word. Prefixes have pages of their own, which are compressed: they are many, and only one is ever read.
@@ -6,21 +6,18 @@ word. Prefixes have pages of their own, which are compressed: they are many, and
 
 import zlib
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Final, NamedTuple
 
-from agent.documents.crdt.entries import Entry, EntryId, Kind
+from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.interface import terms
 from agent.documents.interface.terms import Rows, Term, name_hash
 from agent.documents.keys import DocumentKey
 from agent.documents.search import relevance, words
 from agent.documents.search.relevance import Array, numpy
 from agent.documents.stored_names import IndexName
-from agent.roleplay.chat.conversations.conversation_model import MESSAGES
-from agent.roleplay.chat.conversations.forgetting import fingerprint_of
-from agent.roleplay.chat.conversations.stored_message import merge_versions
-from agent.roleplay.chat.indexes.message_index import Segment
+from agent.documents.text_index.log_index import Segment
 
 PAGE_POSTINGS: Final = 256
 """Pages of words hold up to this many on average."""
@@ -38,6 +35,17 @@ _WORDS: Final = b"w"
 _PREFIXES: Final = b"p"
 Pages = dict[bytes, bytes]
 """Some rows of one segment, by key."""
+
+
+class Message(NamedTuple):
+    text: str
+    fingerprint: int
+    """Of 32 bits. Equal texts have the same, and a text's vectors name it."""
+    time: float
+
+
+type ReadMessage = Callable[[Entry], Message | None]
+"""Returns None for an entry that is no message."""
 
 
 class Wanted(NamedTuple):
@@ -70,9 +78,9 @@ def _page_key(kind: bytes, number: int) -> bytes:
     return kind + number.to_bytes(4)
 
 
-def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Segment, list[Term]]:
+def build(key: DocumentKey, entries: list[Entry], *, read_message: ReadMessage, is_full: bool) -> tuple[Segment, list[Term]]:
     """The segment and its rows for consecutive entries of one origin."""
-    messages, texts = _analyze(entries)
+    messages, texts = _analyze(entries, read_message)
     postings = _count(list(map(words.terms_of, texts)))
     page_count = 1 << (len(postings) // PAGE_POSTINGS).bit_length()
     if page_count < PAGES_MIN:
@@ -85,25 +93,24 @@ def build(key: DocumentKey, entries: list[Entry], *, is_full: bool) -> tuple[Seg
     return segment, [Term(segment.name, page_key, data) for page_key, data in pages.items()]
 
 
-def build_in_memory(key: DocumentKey, entries: list[Entry]) -> Searched:
-    """Like `build`, for a segment that only prompts search. It has one page of words, and no prefixes."""
-    messages, texts = _analyze(entries)
+def build_in_memory(key: DocumentKey, entries: list[Entry], read_message: ReadMessage) -> Searched:
+    """Like `build`, for a segment that is not searched by prefix. It has one page of words, and no prefixes."""
+    messages, texts = _analyze(entries, read_message)
     postings = _count(list(map(words.terms_of, texts)))
     pages = {DIRECTORY: messages.tobytes(), _page_key(_WORDS, 0): postings.tobytes()}
     return Searched(key, _segment(key, entries, messages, 1, is_full=False), pages)
 
 
-def _analyze(entries: list[Entry]) -> tuple[Array, list[list[words.Word]]]:
+def _analyze(entries: list[Entry], read_message: ReadMessage) -> tuple[Array, list[list[words.Word]]]:
     """The directory of the messages among these entries, and the words of each."""
     directory = []
     texts = []
     for entry in entries:
-        if entry.kind == Kind.LOG and entry.path == MESSAGES:
-            message = merge_versions([entry])
-            text = message.content if isinstance(message.content, str) else ""
-            analysis = words.analyze(text)
+        if message := read_message(entry):
+            analysis = words.analyze(message.text)
             traits = sum(map(relevance.trait_bit, analysis.traits))
-            directory.append((*entry.id[1:], len(analysis.words), len(text.encode()), fingerprint_of(message), traits, message.time))
+            size = len(message.text.encode())
+            directory.append((*entry.id[1:], len(analysis.words), size, message.fingerprint, traits, message.time))
             texts.append(analysis.words)
     return numpy.array(directory, MESSAGE), texts
 

@@ -1,10 +1,10 @@
-"""The stored index of a conversation's words, in the index table that recall uses. All calls block.
+"""The stored index of the words in a document's log. All calls block.
 
 A message write does not maintain it: a search first indexes the entries that are new. The index is a list of immutable *segments*. Each
 covers a range of one origin's entries, and holds their `postings`. An origin's entries arrive in order, so a range can only lose entries,
 and a segment is valid while its range has as many as when it was built. Whatever lies between the segments has yet to be indexed.
 
-A deletion or an erasure removes the affected segments in its own transaction, or a long conversation's in its steps. Those that an edit
+A deletion or an erasure removes the affected segments in its own transaction, or a long document's in its steps. Those that an edit
 outdates stay until the next search or deletion.
 """
 
@@ -49,7 +49,7 @@ class Manifest(Struct, frozen=True, array_like=True):
     segments: list[Segment] = []
     """In the order of their ranges."""
     version: dict[str, int] | None = None
-    """The conversation's version, if the segments cover all of it."""
+    """The document's version, if the segments cover all of it."""
 
 
 decode_manifest = msgspec.msgpack.Decoder(Manifest).decode
@@ -66,7 +66,7 @@ def read_manifests(rows: Rows, keys: list[DocumentKey]) -> list[Manifest]:
 
 
 def is_valid(rows: Rows, key: DocumentKey, segment: Segment) -> bool:
-    """Whether the conversation still has every entry of the segment."""
+    """Whether the document still has every entry of the segment."""
     return terms.count_entries(rows, key, segment.first, segment.last) == segment.entries
 
 
@@ -117,7 +117,7 @@ def check_next(replica: Replica, key: DocumentKey, after: EntryId) -> EntryId | 
 
 
 def drop_some(replica: Replica, key: DocumentKey) -> bool:
-    """Drop one segment of a conversation that is being removed. Returns whether there was one."""
+    """Drop one segment of a document that is being removed. Returns whether there was one."""
     (old,) = read_manifests(replica, [key])
     _keep(replica, key, old, old.segments[:-1])
     return bool(old.segments)

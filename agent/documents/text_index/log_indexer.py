@@ -1,20 +1,16 @@
-"""Brings the index of one conversation up to date for a search. See `message_index`. All calls block."""
+"""Brings the index of one document up to date for a search. See `log_index`. All calls block."""
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agent.core.clocks.vector import merge
 from agent.documents.crdt.entries import Entry, EntryId
 from agent.documents.interface import terms
-from agent.documents.interface.jobs import DAMAGE, decode_entry
+from agent.documents.interface.jobs import DAMAGE, Replica, decode_entry
 from agent.documents.interface.terms import Rows, Term
 from agent.documents.keys import DocumentKey
-from agent.roleplay.chat.indexes import message_index
-from agent.roleplay.chat.indexes.message_index import Manifest, Segment
-from agent.roleplay.chat.search import postings
-from agent.roleplay.chat.search.postings import Pages, Searched, Wanted
-
-if TYPE_CHECKING:
-    from agent.documents.interface.jobs import Replica
+from agent.documents.text_index import log_index, postings
+from agent.documents.text_index.log_index import Manifest, Segment
+from agent.documents.text_index.postings import Pages, ReadMessage, Searched, Wanted
 
 SEGMENT_ENTRIES_MAX: Final = 2048
 SEGMENT_BYTES_MAX: Final = 512 * 1024
@@ -29,12 +25,13 @@ STORE_BYTES: Final = 48 * 1024
 _START: Final[EntryId] = ("", 0, 0)
 
 
-class Conversation(NamedTuple):
+class Log(NamedTuple):
     """As it was when the search began."""
 
     key: DocumentKey
     version: dict[str, int]
     messages: int
+    read_message: ReadMessage
 
 
 class Run(NamedTuple):
@@ -80,11 +77,11 @@ def _take_some(pages: list[Term]) -> list[Term]:
 
 
 class Indexer:
-    """One search's copy of a conversation's index. The search does not depend on storing it, so no write or full disk makes it fail."""
+    """One search's copy of a document's index. The search does not depend on storing it, so no write or full disk makes it fail."""
 
-    def __init__(self, conversation: Conversation, stored: Manifest, found: dict[int, Pages], wanted: Wanted) -> None:
-        self.key = conversation.key
-        self._conversation = conversation
+    def __init__(self, log: Log, stored: Manifest, found: dict[int, Pages], wanted: Wanted) -> None:
+        self.key = log.key
+        self._log = log
         self._wanted = wanted
         self._found = found
         """The rows that the search needs, by the segment's name."""
@@ -100,8 +97,8 @@ class Indexer:
         """No entry lies between two segments of one origin."""
         self._validations = 0
         self.damage: Exception | None = None
-        """Why the search leaves this conversation out."""
-        self.is_current = stored.version == conversation.version and self._segments == stored.segments
+        """Why the search leaves this document out."""
+        self.is_current = stored.version == log.version and self._segments == stored.segments
 
     def searched(self) -> list[Searched]:
         return [Searched(self.key, segment, self._found[segment.name]) for segment in self._segments]
@@ -118,7 +115,7 @@ class Indexer:
                 self.is_current = True
                 return 0
         indexed = sum(segment.messages for segment in self._segments)
-        if indexed == self._conversation.messages or self._validations == 2:
+        if indexed == self._log.messages or self._validations == 2:
             self.is_current = True
         else:
             self._drop_replaced(rows)
@@ -128,7 +125,7 @@ class Indexer:
         """Drop the segments in which a message has been replaced. That is mostly a recent one, so the full segments come second."""
         are_full = bool(self._validations)
         self._validations += 1
-        invalid = [one for one in self._segments if one.is_full == are_full and not message_index.is_valid(rows, self.key, one)]
+        invalid = [one for one in self._segments if one.is_full == are_full and not log_index.is_valid(rows, self.key, one)]
         for segment in invalid:
             place = self._segments.index(segment)
             self._is_gapless &= not self._is_inside_origin(place + 1)
@@ -155,7 +152,7 @@ class Indexer:
             run = self._run_between(rows, start, end)
         built: list[Segment] = []
         if run.entries:
-            segment, pages = postings.build(self.key, run.entries, is_full=run.is_full)
+            segment, pages = postings.build(self.key, run.entries, read_message=self._log.read_message, is_full=run.is_full)
             self._found[segment.name] = postings.select(segment, pages, self._wanted)
             self._unstored_pages[segment.name] = pages
             built.append(segment)
@@ -182,18 +179,18 @@ class Indexer:
         if self._stored is None or replica.database.is_full:
             self._stored = None
             return
-        manifest = Manifest(list(self._segments), self._conversation.version if self.is_current else None)
+        manifest = Manifest(list(self._segments), self._log.version if self.is_current else None)
         built = [segment for segment in manifest.segments if segment.name in self._unstored_pages]
         pages = [page for segment in built for page in self._unstored_pages[segment.name]]
         pages.sort(key=lambda page: page.key == postings.DIRECTORY)
         first_pages = _take_some(pages)
-        is_stored = message_index.replace_manifest(replica, self.key, self._stored, manifest, built, first_pages)
+        is_stored = log_index.replace_manifest(replica, self.key, self._stored, manifest, built, first_pages)
         self._stored = manifest if is_stored else None
         self.remaining_pages = pages if is_stored else []
 
     def store_more(self, replica: Replica) -> None:
         """Write some of the `remaining_pages`, unless a deletion has changed the index."""
-        if replica.database.is_full or message_index.read_manifests(replica, [self.key]) != [self._stored]:
+        if replica.database.is_full or log_index.read_manifests(replica, [self.key]) != [self._stored]:
             self._stored = None
             self.remaining_pages = []
         terms.exchange(replica, self.key, [], _take_some(self.remaining_pages))
@@ -213,9 +210,9 @@ class Loaded(NamedTuple):
 
 
 def load(rows: Rows, keys: list[DocumentKey], wanted: Wanted) -> Loaded:
-    """Read the stored indexes, without loading the conversations."""
+    """Read the stored indexes, without loading the documents."""
     versions = terms.versions(rows, keys[0].collection, [key.id for key in keys])
-    manifests = message_index.read_manifests(rows, keys)
+    manifests = log_index.read_manifests(rows, keys)
     pages = postings.read(rows, (segment for manifest in manifests for segment in manifest.segments), wanted)
     loaded = Loaded([], {}, pages, merge(*versions.values()))
     for key, manifest in zip(keys, manifests, strict=True):

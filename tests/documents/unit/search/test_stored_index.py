@@ -14,13 +14,12 @@ from agent.documents.interface import terms
 from agent.documents.search import words
 from agent.documents.search.words import plain_words
 from agent.documents.stored_names import IndexName
-from agent.roleplay.chat.indexes import message_index
-from agent.roleplay.chat.indexes.message_index import Manifest, Segment
+from agent.documents.text_index import log_index, log_indexer, postings
+from agent.documents.text_index.log_index import Manifest, Segment
+from agent.documents.text_index.log_indexer import Indexer, Log
+from agent.documents.text_index.postings import Wanted
 from agent.roleplay.chat.migrations.indexes import drop_former
-from agent.roleplay.chat.search import message_indexer, postings
-from agent.roleplay.chat.search.corpus import Corpus
-from agent.roleplay.chat.search.message_indexer import Conversation, Indexer
-from agent.roleplay.chat.search.postings import Wanted
+from agent.roleplay.chat.search.corpus import Corpus, read_message
 from tests.roleplay.unit.search.corpora import entry, key_of, term
 
 KEY = key_of("ann/inn")
@@ -62,7 +61,7 @@ class Chat:
         return sorted(self.query("SELECT origin, sequence, item FROM entries"))
 
     def manifest(self):
-        return message_index.read_manifests(self, [KEY])[0]
+        return log_index.read_manifests(self, [KEY])[0]
 
     def sizes(self):
         return [segment.entries for segment in self.manifest().segments]
@@ -71,18 +70,18 @@ class Chat:
         return len(self.query("SELECT 1 FROM terms WHERE length(key)"))
 
     def is_current(self):
-        return not message_indexer.load(self, [KEY], ALL).outdated
+        return not log_indexer.load(self, [KEY], ALL).outdated
 
     def indexer(self):
-        conversation = Conversation(KEY, {"eu": self.sequence}, len(self.entry_ids()))
-        return Indexer(conversation, self.manifest(), message_indexer.load(self, [KEY], ALL).pages, ALL)
+        log = Log(KEY, {"eu": self.sequence}, len(self.entry_ids()), read_message)
+        return Indexer(log, self.manifest(), log_indexer.load(self, [KEY], ALL).pages, ALL)
 
     def index(self, indexer=None):
         """Returns the entries that a search then covers."""
         indexer = indexer or self.indexer()
         self.statements.clear()
         while not indexer.is_current:
-            message_indexer.step(self, [indexer])
+            log_indexer.step(self, [indexer])
             indexer.store(self)
             while indexer.remaining_pages:
                 indexer.store_more(self)
@@ -104,7 +103,7 @@ def chat():
 @pytest.fixture
 def indexed(chat, monkeypatch):
     """Its segments have the entries 1 to 3, 4 to 6, 7 to 9, and 10."""
-    monkeypatch.setattr(message_indexer, "SEGMENT_ENTRIES_MAX", 3)
+    monkeypatch.setattr(log_indexer, "SEGMENT_ENTRIES_MAX", 3)
     chat.add(10)
     chat.index()
     return chat
@@ -138,7 +137,9 @@ def test_new_entries_absorb_the_segments_of_up_to_twice_their_number(chat, batch
 
 @pytest.mark.parametrize(("size", "sizes"), [(2**19 - 1, [2, 1]), (2**19, [1, 2])])
 def test_a_segment_ends_at_half_a_mebibyte(chat, monkeypatch, size, sizes):
-    monkeypatch.setattr(postings, "merge_versions", lambda _: SimpleNamespace(content=" ", time=0))  # spares the analysis
+    monkeypatch.setattr(
+        "agent.roleplay.chat.search.corpus.merge_versions", lambda _: SimpleNamespace(content=" ", time=0)
+    )  # spares the analysis
     chat.add(text=text_for(size))
     chat.add(2)
     chat.index()
@@ -154,7 +155,7 @@ def text_for(entry_bytes):
 def test_a_step_indexes_a_bounded_amount_of_text_and_segments(chat, size, advanced, finished):
     chat.add(text=text_for(size))
     indexers = [chat.indexer() for _ in range(5)]
-    assert message_indexer.step(chat, indexers) == indexers[:advanced]
+    assert log_indexer.step(chat, indexers) == indexers[:advanced]
     assert sum(indexer.is_current for indexer in indexers) == finished
 
 
@@ -196,7 +197,7 @@ def test_a_segment_without_its_directory_is_built_again(indexed, place):
 def test_a_search_finds_everything_even_if_its_index_cannot_be_stored(chat, obstacle):
     chat.add(2)
     indexer = chat.indexer()
-    message_indexer.step(chat, [indexer])
+    log_indexer.step(chat, [indexer])
     chat.database.is_full = obstacle == "full disk"
     if obstacle == "deletion":
         chat.remove(1)
@@ -216,12 +217,12 @@ def test_a_large_segment_is_stored_in_several_jobs_and_counts_only_when_whole(ch
     monkeypatch.setattr(postings, "PAGE_POSTINGS", 1)
     chat.add(text=numbered(20))
     indexer = chat.indexer()
-    message_indexer.step(chat, [indexer])
+    log_indexer.step(chat, [indexer])
     indexer.store(chat)
     assert (chat.page_count(), chat.is_current()) == (128, False)
     chat.database.is_full = obstacle == "full disk"
     if obstacle == "deletion":
-        message_index.drop_some(chat, KEY)
+        log_index.drop_some(chat, KEY)
     indexer.store_more(chat)
     assert (chat.page_count(), chat.is_current(), indexer.remaining_pages) == (pages, not obstacle, [])
 
@@ -239,26 +240,26 @@ def test_a_job_stores_pages_until_it_has_48_kibibytes(chat, size, pages):
 def test_a_deletion_drops_its_segment_at_once_and_a_long_chats_edited_ones_in_steps(
     indexed, monkeypatch, deleted, checked_max, is_deferred
 ):
-    monkeypatch.setattr(message_index, "CHECKED_ENTRIES_MAX", checked_max)
+    monkeypatch.setattr(log_index, "CHECKED_ENTRIES_MAX", checked_max)
     indexed.remove(deleted)
     indexed.remove(8)  # by an earlier edit
-    assert message_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[("eu", deleted, 0)])) is is_deferred
+    assert log_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[("eu", deleted, 0)])) is is_deferred
     assert indexed.sizes() == ([3, 3, 1] if is_deferred else [3, 1])
     after, checked = ("", 0, 0), []
-    while after := message_index.check_next(indexed, KEY, after):
+    while after := log_index.check_next(indexed, KEY, after):
         checked.append(after[1])
     assert (checked, indexed.sizes(), indexed.page_count()) == ([3, 9, 10] if is_deferred else [3, 10], [3, 1], 6)
     assert indexed.index() == indexed.entry_ids()
 
 
 def test_a_check_drops_only_the_segments_that_have_lost_entries(indexed):
-    assert not message_index.drop_removed(indexed, KEY, None) and indexed.is_current()
+    assert not log_index.drop_removed(indexed, KEY, None) and indexed.is_current()
     indexed.remove(1)
-    assert not message_index.drop_removed(indexed, KEY, None) and indexed.sizes() == [3, 3, 1]
+    assert not log_index.drop_removed(indexed, KEY, None) and indexed.sizes() == [3, 3, 1]
 
 
 def test_a_removed_chat_loses_one_segment_at_a_time(indexed):
-    steps = [(message_index.drop_some(indexed, KEY), indexed.page_count()) for _ in range(5)]
+    steps = [(log_index.drop_some(indexed, KEY), indexed.page_count()) for _ in range(5)]
     assert steps == [(True, 9), (True, 6), (True, 3), (True, 0), (False, 0)]
 
 
@@ -278,7 +279,7 @@ def test_a_manifest_is_stored_as_arrays():
 def test_a_search_reads_only_the_directory_and_one_page_for_each_term(extra, pages):
     texts = [numbered(102)] * 10
     texts.append(f"1000 1000 10001 10002 10004 10005 10006 {extra}")  # these share their root, which makes 2,047 or 2,048 postings
-    segment, rows = postings.build(KEY, [entry(place, text) for place, text in enumerate(texts)], is_full=False)
+    segment, rows = postings.build(KEY, [entry(place, text) for place, text in enumerate(texts)], read_message=read_message, is_full=False)
     assert [row.key for row in rows] == [b"d", *(kind + bytes([0, 0, 0, page]) for kind in (b"w", b"p") for page in range(pages))]
     prefix = plain_words("1000")[0].prefixes[-1]
     read = postings.select(segment, rows, Wanted([term("1000")], [prefix]))
@@ -290,7 +291,7 @@ def test_only_messages_are_indexed():
     message = entry(5, "Wolves howl")
     others = [replace(message, kind=kind) for kind in Kind if kind != Kind.LOG] + [replace(message, path=(name,)) for name in "az"]
     entries = [entry(1, {"photo": 1}), *others, entry(9, "Wolves howl")]
-    segment = postings.build_in_memory(KEY, entries).segment
+    segment = postings.build_in_memory(KEY, entries, read_message).segment
     assert segment == Segment(segment.name, ("eu", 1, 0), ("eu", 9, 0), len(entries), messages=2, words=2, pages=1, is_full=False)
 
 
@@ -304,17 +305,17 @@ def test_a_loaded_segment_is_not_read_again(indexed):
 def test_one_job_checks_up_to_8192_entries(indexed, entries, is_deferred):
     old = indexed.manifest()
     new = Manifest([replace(old.segments[0], entries=entries)])
-    assert [message_index.replace_manifest(indexed, KEY, old, new, [], []) for _ in range(2)] == [True, False]
-    assert message_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[])) is is_deferred
+    assert [log_index.replace_manifest(indexed, KEY, old, new, [], []) for _ in range(2)] == [True, False]
+    assert log_index.drop_removed(indexed, KEY, SimpleNamespace(removes=[])) is is_deferred
 
 
 def test_a_segment_is_valid_only_with_exactly_its_entries(indexed):
     segment = indexed.manifest().segments[0]
-    assert [message_index.is_valid(indexed, KEY, replace(segment, entries=count)) for count in (2, 3, 4)] == [False, True, False]
+    assert [log_index.is_valid(indexed, KEY, replace(segment, entries=count)) for count in (2, 3, 4)] == [False, True, False]
 
 
 def test_a_segment_is_full_with_2048_entries():
-    assert [message_indexer.Run([entry(1, "")] * count, 0).is_full for count in (2047, 2048, 2049)] == [False, True, True]
+    assert [log_indexer.Run([entry(1, "")] * count, 0).is_full for count in (2047, 2048, 2049)] == [False, True, True]
 
 
 def test_only_new_text_counts_towards_a_step(indexed):
@@ -335,11 +336,11 @@ def test_indexing_drops_stale_segments_although_the_chat_shrinks_meanwhile(index
 
 def test_a_count_never_wraps_around(monkeypatch):
     monkeypatch.setattr(words, "analyze", lambda _: words.Analysis([words.Word((1,), 1, ())] * 2**15, []))
-    assert postings.decode(postings.build_in_memory(KEY, [entry(1, "")]).pages).tolist() == [(1, 0, 65_535)]
+    assert postings.decode(postings.build_in_memory(KEY, [entry(1, "")], read_message).pages).tolist() == [(1, 0, 65_535)]
 
 
 def test_a_stored_segment_adds_only_compressed_prefixes_to_one_in_memory():
     entries = [entry(sequence, "Eldoria") for sequence in range(30)]
-    *rows, prefixes = postings.build(KEY, entries, is_full=False)[1]
-    assert {row.key: row.data for row in rows} == postings.build_in_memory(KEY, entries).pages
+    *rows, prefixes = postings.build(KEY, entries, read_message=read_message, is_full=False)[1]
+    assert {row.key: row.data for row in rows} == postings.build_in_memory(KEY, entries, read_message).pages
     assert len(prefixes.data) < postings.decode({prefixes.key: prefixes.data}).nbytes / 2
