@@ -25,5 +25,6 @@ and search indexes. docs/internals/document-replication.md explains the protocol
 - Only `migrations` knows the formats of earlier releases.
 
 **Interface.** Chat, rooms and scenes use `interface`, `text_index`, the keys, and the data types in `crdt`, `yjs` and `search`.
-They describe their changes by extending `events.events`. Cells and backups, which move stored data, also use the lower layers.
+They describe their changes by extending `events.events`. `cells` connects the stores of several clusters.
+Role-play's cells and backups, which move stored data, also use the lower layers.
 """

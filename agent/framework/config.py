@@ -12,6 +12,7 @@ from agent.cluster.network.config import NetworkConfig
 from agent.consensus.config import ConsensusConfig
 from agent.core.identity.config import IdentityConfig
 from agent.database.config import DatabaseConfig
+from agent.documents.cells.config import CellsConfig
 from agent.documents.config import DocumentsConfig
 from agent.fleet.control.config import ControlConfig
 from agent.fleet.coordinator.config import CoordinatorConfig
@@ -23,7 +24,6 @@ from agent.proxy.config import AccessLog, Announcement, Egress, Listen, PluginCo
 from agent.proxy.http.config import ClientTimeouts, Drain, HeaderPolicy, HttpLimits, WhyConfig
 from agent.proxy.otlp.config import TracingConfig
 from agent.proxy.routing.config import Service
-from agent.roleplay.cells.config import CellsConfig
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.config import ChatConfig
 from agent.roleplay.rooms.config import RoomsConfig

@@ -106,7 +106,13 @@ AREAS = {
         ["across/unit/access", "across/integration/access"],
     ),
     "cells": Area(
-        ["roleplay/cells/directory/*.py", "roleplay/cells/moves/*.py", "roleplay/cells/ownership/*.py", "roleplay/cells/routing/*.py"],
+        [
+            "roleplay/cells/directory/*.py",
+            "roleplay/cells/moves/*.py",
+            "roleplay/cells/ownership/*.py",
+            "roleplay/cells/routing/*.py",
+            "documents/cells/*.py",
+        ],
         ["roleplay/unit/cells", "roleplay/sim/cells", "roleplay/integration/cells"],
     ),
     "admission": Area(

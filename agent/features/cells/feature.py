@@ -48,8 +48,8 @@ class CellsFeature(Feature):
             control.report("cells", lambda: self.status()["cells"])
 
     def _build_owner(self, requests: Requests, scenes: SceneRoutes) -> CellOwner:
+        from agent.documents.cells.links import Links
         from agent.roleplay.cells.cell import Cell
-        from agent.roleplay.cells.links import Links
         from agent.roleplay.cells.owner import CellOwner
         from agent.roleplay.scenes.documents import group_label
 

@@ -6,8 +6,8 @@ from typing import Final
 
 from agent.cluster.discovery import parse_place
 from agent.core.security import StreamSecurity, security_problems
+from agent.documents.cells.config import PORT, CellConfig, CellsConfig
 from agent.framework.config import Settings
-from agent.roleplay.cells.config import PORT, CellConfig, CellsConfig
 
 Problems = Iterator[tuple[str, str]]
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")

@@ -7,4 +7,6 @@ sends any other request to the name's cell. Only owners talk to other cells. A *
 - `directory` decides and finds homes.
 - `routing` takes requests there, and merges the reads that span cells.
 - `moves` changes a home, and copies characters and lore to every cell.
+
+`agent.documents.cells` connects the cells' stores.
 """

@@ -5,11 +5,11 @@ from typing import Final
 
 from msgspec.json import Decoder
 
+from agent.documents.cells.births import ACCEPT_EMPTY
 from agent.documents.interface.routes import path_name, wait_time
 from agent.documents.keys import check_name
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.cells.cell import Cell
-from agent.roleplay.cells.directory.births import ACCEPT_EMPTY
 from agent.roleplay.cells.directory.census import Census
 from agent.roleplay.cells.endpoints import UserMoveRequest, UserPlacement
 from agent.roleplay.cells.moves.source import MOVE, MoveQuery

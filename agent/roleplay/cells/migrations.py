@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from agent.documents.cells.summary import set_summary
 from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.scans import id_scans
 from agent.documents.interface.service import NotOwnerError
@@ -52,7 +53,7 @@ async def mark_as_cell(cell: Cell) -> None:
 
 
 async def _mark_adopted(cell: Cell, partition: int) -> None:
-    await cell.commit(partition, partial(records.set_summary, partition=partition, field="is_adopted", value=True))
+    await cell.commit(partition, partial(set_summary, partition=partition, field="is_adopted", value=True))
 
 
 async def _adopt_partition(cell: Cell, private_names: PrivateNames, partition: int) -> None:
@@ -69,7 +70,7 @@ async def _adopt_partition(cell: Cell, private_names: PrivateNames, partition: i
             after = found[-1]
             await asyncio.sleep(PAUSE_S)
     await _mark_adopted(cell, partition)
-    await cell.commit(partition, partial(records.set_summary, partition=partition, field="has_adopted_authors", value=True))
+    await cell.commit(partition, partial(set_summary, partition=partition, field="has_adopted_authors", value=True))
 
 
 async def _adopt(cell: Cell, private_names: PrivateNames, partition: int, keys: list[DocumentKey]) -> None:

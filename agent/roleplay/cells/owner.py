@@ -7,22 +7,22 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.documents.api.routes import Routes
+from agent.documents.cells import restore_gate
+from agent.documents.cells.births import Births
+from agent.documents.cells.config import CellsConfig
+from agent.documents.cells.started import MetCells
 from agent.documents.interface.changes import Broadcasts
 from agent.documents.interface.service import Changed, State
 from agent.documents.keys import public
 from agent.roleplay.cells.api import CellsApi
 from agent.roleplay.cells.cell import Cell
-from agent.roleplay.cells.config import CellsConfig
 from agent.roleplay.cells.directory import records
-from agent.roleplay.cells.directory.births import Births
 from agent.roleplay.cells.directory.census import Census
 from agent.roleplay.cells.directory.detached import DetachedChats
 from agent.roleplay.cells.directory.forgetting import Forgetting
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.placements import Placements
-from agent.roleplay.cells.directory.started import MetCells
 from agent.roleplay.cells.migrations import adopt_all, mark_as_cell
-from agent.roleplay.cells.moves import restore_gate
 from agent.roleplay.cells.moves.abandoned import remove_abandoned_copies
 from agent.roleplay.cells.moves.late_writes import LateWrites
 from agent.roleplay.cells.moves.recent import RecentMoves

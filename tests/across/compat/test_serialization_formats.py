@@ -135,6 +135,8 @@ MOVED = {
     "agent.roleplay.chat.search.message_index": "agent.documents.text_index.log_index",
     "agent.roleplay.chat.message_index": "agent.documents.text_index.log_index",
     "agent.documents.personas.message_index": "agent.documents.text_index.log_index",
+    "agent.roleplay.cells.links": "agent.documents.cells.links",
+    "agent.roleplay.cells.directory.births": "agent.documents.cells.births",
     "agent.roleplay.events": "agent.documents.events",
 }
 """The same for whole modules and packages."""

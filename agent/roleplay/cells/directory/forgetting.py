@@ -17,6 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from agent.documents.cells.started import started_cells
 from agent.documents.crdt.editor import EditError
 from agent.documents.crdt.partial import Selection
 from agent.documents.interface.jobs import Replica
@@ -33,7 +34,6 @@ from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.census import homes_in
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.records import Home, Stage
-from agent.roleplay.cells.directory.started import started_cells
 from agent.roleplay.cells.directory.tenancy import Role
 from agent.roleplay.cells.moves.deliveries import wait_for_deletions
 from agent.roleplay.cells.moves.removal import in_steps

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.documents.cells.started import meet
 from agent.documents.crdt.editor import EditError
 from agent.documents.crdt.partial import Selection
 from agent.documents.erasure.records import erasure_state, repeat_erasure
@@ -23,7 +24,6 @@ from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.cells.cell import Cell
 from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.records import Home, Record, Stage
-from agent.roleplay.cells.directory.started import meet
 from agent.roleplay.cells.names import has_prefix, name_in
 from agent.roleplay.chat.personas.model import COLLECTION as PERSONAS
 from agent.runtime.api.errors import ApiError

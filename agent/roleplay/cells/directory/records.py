@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
+from agent.documents.cells.summary import StoreSummary, summary_key
 from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Kind
 from agent.documents.interface.jobs import Replica, Write
@@ -109,7 +110,7 @@ def departed(home: Home, store: str, copy_epoch: int) -> Record:
     return Record(home, stage=Stage.LEFT, target=home.cell, late_writer=store, restored_epoch=copy_epoch)
 
 
-class Summary(Struct, frozen=True):
+class Summary(StoreSummary, frozen=True):
     """What a cell stores about a whole partition."""
 
     residents: int = 0
@@ -121,16 +122,12 @@ class Summary(Struct, frozen=True):
     """The store whose records have been compared with the other cells'. A restored one has another ID."""
     lost: int = 0
     """How many residents' data is missing."""
-    met: tuple[str, frozenset[str]] = ("", frozenset())
-    """In the first partition: a store's ID, and the cells that it has met. See `started`."""
     uncounted: int = 0
     """How many residents take up no capacity."""
     has_adopted_authors: bool = False
     """The earlier names have tenancies, and their owners have homes. See `migrations`."""
     searched: str = ""
     """In the directory: the store that has searched every cell for second homes."""
-    births: list[tuple[str, float]] = []
-    """In the first partition: when each cell's first store was created. See `births`."""
 
 
 class _Rendered(Struct):
@@ -149,10 +146,6 @@ _decode_summary = Decoder(Summary).decode
 def key_of(name: str) -> DocumentKey:
     """The prefix keeps the record out of the name's export and erasure."""
     return DocumentKey(COLLECTION, PREFIXES[partition_of(name)] + name)
-
-
-def summary_key(partition: int) -> DocumentKey:
-    return DocumentKey(COLLECTION, PREFIXES[partition])
 
 
 def read(replica: Replica, key: DocumentKey) -> Record | None:
@@ -326,7 +319,3 @@ def _count(replica: Replica, key: DocumentKey, field: str, change: int) -> None:
 def _replace(path: tuple[str], value: Record | Tenancy | float, editor: Editor) -> None:
     editor.remove(path)
     editor.add(path, value)
-
-
-def set_summary(replica: Replica, partition: int, field: str, value: object) -> None:
-    replica.write(summary_key(partition), Write(partial(Editor.set, path=(field,), value=value)))

@@ -9,6 +9,7 @@ that was forgotten since. If that has a new owner, it stays hers. `late_writes` 
 from functools import partial
 from typing import Final
 
+from agent.documents.cells.summary import set_summary
 from agent.documents.interface.owners import Operation
 from agent.documents.replication.core.partitions import partition_of
 from agent.roleplay.cells.cell import Cell
@@ -71,7 +72,7 @@ class SecondHomes:
                     if home.cell == other:
                         await self._compare(name, home)
             if cells.issuperset(cell.others):
-                mark = partial(records.set_summary, partition=partition, field="searched", value=store)
+                mark = partial(set_summary, partition=partition, field="searched", value=store)
                 await cell.commit(partition, mark)
         self._searched[store, partition] = cells
 

@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from agent.documents.cells.summary import set_summary, summary_key
 from agent.documents.crdt.editor import EditError, encode_value
 from agent.documents.crdt.entries import Entry
 from agent.documents.interface.jobs import Need, Replica
@@ -83,7 +84,7 @@ def _content(entries: list[Entry]) -> set[bytes]:
 
 
 def _install(update: _Update, replica: Replica) -> None:
-    stored = replica.document(records.summary_key(update.partition)).entries_below(("shared",))
+    stored = replica.document(summary_key(update.partition)).entries_below(("shared",))
     position = max(stored, key=Entry.order).value if stored else encode_value(records.Summary().shared)
     if position != encode_value(update.after):
         raise EditError("conflict", "another update has arrived first")
@@ -92,7 +93,7 @@ def _install(update: _Update, replica: Replica) -> None:
             while not parcels.remove_some(replica, parcel.key):
                 pass
             parcels.install(replica, parcel)
-    records.set_summary(replica, update.partition, "shared", update.until)
+    set_summary(replica, update.partition, "shared", update.until)
 
 
 def _install_unknown(found: list[Parcel], replica: Replica) -> None:

@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from agent.core.backoff import Backoff
+from agent.documents.cells.started import meet
 from agent.documents.crdt.editor import EditError
 from agent.documents.erasure.removal import scrub_log
 from agent.documents.interface.jobs import Need, Replica, Write
@@ -33,7 +34,6 @@ from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.detached import send_detached_chats
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.records import OUTGOING, Home, Record, Stage
-from agent.roleplay.cells.directory.started import meet
 from agent.roleplay.cells.moves import scene_keys, target
 from agent.roleplay.cells.moves.copy import Copy, Progress
 from agent.roleplay.cells.moves.deliveries import wait_for_deletions

@@ -15,6 +15,8 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from agent.documents.api.subjects import ErasurePart, SubjectQuery
+from agent.documents.cells import restore_gate
+from agent.documents.cells.started import started_cells
 from agent.documents.erasure.records import is_replay, requests_of
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
@@ -26,8 +28,6 @@ from agent.roleplay.cells.directory.census import Census
 from agent.roleplay.cells.directory.detached import has_detached_chats
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.records import Home
-from agent.roleplay.cells.directory.started import started_cells
-from agent.roleplay.cells.moves import restore_gate
 from agent.roleplay.cells.moves.recent import RecentMoves
 from agent.roleplay.cells.names import name_in, narrowest_name
 from agent.roleplay.cells.routing.router import CONFIRM, Routed, Router, Use

@@ -11,6 +11,7 @@ from agent.core.clocks.vector import merge
 from agent.documents.api.documents import PAGE_MAX
 from agent.documents.api.routes import ForwardedRequest, Reply, Routes
 from agent.documents.api.watch_pages import Listed
+from agent.documents.cells.started import started_cells
 from agent.documents.changes.listing import FROM_START
 from agent.documents.config import LEVELS, Level
 from agent.documents.interface.owners import Operation
@@ -18,7 +19,6 @@ from agent.documents.interface.routes import wait_time
 from agent.documents.keys import DocumentKey
 from agent.roleplay.cells.cell import Cell
 from agent.roleplay.cells.directory.homes import Homes
-from agent.roleplay.cells.directory.started import started_cells
 from agent.roleplay.cells.names import name_in, narrowest_name
 from agent.runtime.api.call import Call
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from agent.core.clocks.vector import Vector
+from agent.documents.cells.started import started_cells
 from agent.documents.interface.jobs import Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
@@ -15,7 +16,6 @@ from agent.roleplay.cells.cell import Cell
 from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.detached import has_detached_chats
 from agent.roleplay.cells.directory.records import Record, Stage
-from agent.roleplay.cells.directory.started import started_cells
 from agent.roleplay.cells.moves.recovery import LOOKUP_S, Recovery
 from agent.roleplay.cells.routing.gathering import Gathering
 from agent.roleplay.cells.routing.spans import SPANS

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from agent.documents.cells import restore_gate
 from agent.documents.interface.owners import Operation
 from agent.documents.keys import check_name
 from agent.documents.replication.core.partitions import partition_of
@@ -25,7 +26,6 @@ from agent.roleplay.cells.directory.census import Census
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.placements import Placements
 from agent.roleplay.cells.directory.records import Home, Stage
-from agent.roleplay.cells.moves import restore_gate
 from agent.roleplay.cells.moves.recovery import Recovery
 from agent.roleplay.cells.names import has_prefix, name_in
 from agent.runtime.api.errors import NO, ApiError

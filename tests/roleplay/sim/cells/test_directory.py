@@ -8,9 +8,9 @@ import pytest
 from msgspec import json
 from msgspec.structs import replace
 
+from agent.documents.cells.config import CellConfig
 from agent.documents.replication.core.partitions import PARTITIONS, partition_of
 from agent.roleplay.cells import migrations
-from agent.roleplay.cells.config import CellConfig
 from agent.roleplay.cells.directory import census, records
 from agent.roleplay.cells.directory.census import Census
 from agent.roleplay.cells.directory.homes import Homes

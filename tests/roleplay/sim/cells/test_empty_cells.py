@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from agent.roleplay.cells.directory import births
+from agent.documents.cells import births
 from agent.roleplay.cells.moves import recovery
 from tests.roleplay.sim.cells.test_lost_users import problems, read_error
 

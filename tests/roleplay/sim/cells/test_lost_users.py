@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
+from agent.documents.cells.summary import set_summary
 from agent.documents.replication.core.partitions import partition_of
-from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.records import Home, Record
 from agent.roleplay.cells.moves import abandoned, recovery
 from agent.roleplay.cells.moves import source as move_source
@@ -101,7 +101,7 @@ def test_upgraded_directory_merges_two_homes_that_it_had_overlooked(world, eu, u
     eu.say("ann/1", "said here")
     us.set_record("ann", Record(Home(0, "us")))
     us.say("ann/1", "said there")
-    eu.commit("ann", partial(records.set_summary, partition=partition_of("ann"), field="searched", value=""))
+    eu.commit("ann", partial(set_summary, partition=partition_of("ann"), field="searched", value=""))
     world.tick(recovery, 2)
     assert (eu.texts("ann/1"), world.holders("said")) == (["said here", "said there"], {"us"})
 

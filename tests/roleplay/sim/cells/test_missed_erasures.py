@@ -3,6 +3,7 @@
 import pytest
 from msgspec.msgpack import encode
 
+from agent.documents.cells import missed_erasures
 from agent.roleplay.cells.moves import recovery, revocations
 from tests.roleplay.sim.cells.test_lost_users import problems, read_error
 from tests.roleplay.sim.cells.world import neighbours
@@ -15,8 +16,8 @@ def erase(agent, user):
 
 @pytest.mark.parametrize("recent_s", [0, 3600], ids=["old", "recent"])
 def test_restored_cell_erases_as_of_the_original_time(world, eu, us, monkeypatch, recent_s):
-    monkeypatch.setattr(recovery, "PAGE_SUBJECTS", 1)
-    monkeypatch.setattr(recovery, "RECENT_S", recent_s)
+    monkeypatch.setattr(missed_erasures, "PAGE_SUBJECTS", 1)
+    monkeypatch.setattr(missed_erasures, "RECENT_S", recent_s)
     for user in ("ann", "bob"):
         us.say(f"{user}/1", "secret", user)
         us.say("inn", "secret", user)

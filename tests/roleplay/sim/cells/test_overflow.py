@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.roleplay.cells.config import CellConfig, CellsConfig
+from agent.documents.cells.config import CellConfig, CellsConfig
 from agent.roleplay.cells.directory.census import Census
 
 REGIONS = {"eu-1": "eu", "eu-2": "eu", "us": "us"}

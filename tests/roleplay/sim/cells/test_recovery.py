@@ -4,8 +4,8 @@ import time
 
 import pytest
 
+from agent.documents.cells.births import Births
 from agent.roleplay.cells.directory import census, records
-from agent.roleplay.cells.directory.births import Births
 from agent.roleplay.cells.directory.homes import Homes
 from agent.roleplay.cells.directory.records import Home, Record, Stage
 from agent.roleplay.cells.moves import recovery

@@ -4,8 +4,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from agent.documents.cells.summary import set_summary
 from agent.documents.replication.core.partitions import partition_of
-from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.moves import shared
 from tests.roleplay.sim.cells.world import about, refusal
 
@@ -134,7 +134,7 @@ def test_lore_is_compared_again_if_a_cells_position_is_not_of_the_directorys_log
     before = us.service.state.clock(partition_of("mira"), "personas").seen
     revision = eu.service.state.positions[partition_of("mira")].revision
     for count, position in enumerate([("", revision), ("z", revision), (eu.service.state.id, 1000)], 2):
-        us.commit("mira", partial(records.set_summary, partition=partition_of("mira"), field="shared", value=position))
+        us.commit("mira", partial(set_summary, partition=partition_of("mira"), field="shared", value=position))
         world.sent.clear()
         eu.remember("more", lore=True)
         assert [len(one.query.parcels) for one in world.take("cells.update_shared")] == [count]

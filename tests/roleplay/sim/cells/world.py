@@ -23,6 +23,8 @@ from msgspec import json
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from agent.documents.cells import births, started
+from agent.documents.cells.config import CellConfig, CellsConfig
 from agent.documents.config import DocumentsConfig
 from agent.documents.erasure.records import erasure_state, repeat_erasure
 from agent.documents.keys import DocumentKey
@@ -35,8 +37,7 @@ from agent.features.chat.feature import ChatFeature
 from agent.features.documents.feature import DocumentsFeature
 from agent.framework.config import Settings
 from agent.roleplay.cells import migrations
-from agent.roleplay.cells.config import CellConfig, CellsConfig
-from agent.roleplay.cells.directory import births, forgetting, placements, records, started
+from agent.roleplay.cells.directory import forgetting, placements, records
 from agent.roleplay.cells.moves import abandoned, recovery, removal, revocations, shared, source
 from agent.runtime.api.call import BufferedCall, RelayWriter
 from agent.runtime.api.errors import NO, ApiError
@@ -348,7 +349,7 @@ class World(ExitStack):
             "time.time": lambda: EPOCH + self.loop.time(),
             "time.monotonic": lambda: self.loop.time(),
             "agent.runtime.ticks._PHASE_S": 0.0,
-            "agent.roleplay.cells.links.Links": partial(Links, self),
+            "agent.documents.cells.links.Links": partial(Links, self),
             "agent.roleplay.cells.owner.next_tick": partial(self._next_tick, None),
             "agent.documents.scanner.ThreadPoolExecutor": InlineExecutor,
             "agent.documents.service.StorageWorker": partial(SimulatedWorker, Delays(self._random)),

@@ -13,11 +13,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from agent.documents.cells.store import CellStore
+from agent.documents.cells.summary import load_summary, set_summary
 from agent.documents.interface.jobs import Phase, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
-from agent.roleplay.cells.cell import Cell
-from agent.roleplay.cells.directory import records
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
@@ -40,13 +40,13 @@ ACCEPT_EMPTY: Final = Operation("cells.accept_empty", str, bool)
 
 
 def _store_births(births: dict[str, float], replica: Replica) -> None:
-    records.set_summary(replica, _PARTITION, "births", sorted(births.items()))
+    set_summary(replica, _PARTITION, "births", sorted(births.items()))
 
 
 class Births:
     """Methods raise ApiError."""
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: CellStore) -> None:
         self._cell = cell
         self._agreeing: set[str] = set()
         """The cells that remember this one's birth as it does."""
@@ -118,7 +118,7 @@ class Births:
         """Add a birth, and drop those of removed cells."""
         cell = self._cell
         async with self._writing:
-            stored = dict((await records.load_summary(cell.service, _PARTITION)).births)
+            stored = dict((await load_summary(cell.service, _PARTITION)).births)
             births = {name: time for name, time in stored.items() if name in cell.config.members}
             if birth is not None:
                 births[birth.cell] = min(births.get(birth.cell, inf), birth.time)

@@ -1,31 +1,31 @@
 """Keeps a restored cell unready, and holds its reads, until it has applied the erasures that every other cell knows.
 
-Writes go on, since `late_writes` merges them. A failover does not close the gate: it rarely loses anything.
+Writes go on, since a late write is merged at its home. A failover does not close the gate: it rarely loses anything.
 """
 
 from functools import partial
 from typing import Final
 
+from agent.documents.cells.store import CellStore
 from agent.documents.interface.jobs import Replica
 from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.stored_names import FlagPrefix
-from agent.roleplay.cells.cell import Cell
 
 _FLAG: Final = FlagPrefix.AWAITS_ERASURES
 CLOSED: Final = "has been restored, and has yet to learn the later erasures from every other cell; see `pilotfish cells status`"
 
 
-def is_closed(cell: Cell) -> bool:
+def is_closed(cell: CellStore) -> bool:
     return _FLAG in cell.service.state.flags and cell.is_home_region and bool(cell.others)
 
 
-async def wait_until_open(cell: Cell, deadline: float) -> None:
+async def wait_until_open(cell: CellStore, deadline: float) -> None:
     """Raises ApiError at the deadline."""
     if is_closed(cell) and not await cell.service.wait_for(lambda: not is_closed(cell), deadline):
         raise cell.unavailable(CLOSED)
 
 
-async def note_learned(cell: Cell, partitions: list[int]) -> None:
+async def note_learned(cell: CellStore, partitions: list[int]) -> None:
     """Record that some of this owner's partitions have every cell's erasures. Call it again while the gate is closed."""
     if partitions and _FLAG in cell.service.state.flags:
         await cell.commit(partitions[0], partial(_add_learned, partitions))

@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from agent.documents.cells.store import CellStore
+from agent.documents.cells.summary import load_summary, set_summary
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
-from agent.roleplay.cells.cell import Cell
-from agent.roleplay.cells.directory import records
 from agent.runtime.api.errors import ApiError
 from agent.runtime.ticks import next_tick
 
@@ -25,7 +25,7 @@ _MEET: Final = Operation("cells.meet", set[str], set[str])
 """Adds to the cells that this one has met, and returns them all."""
 
 
-async def meet(cell: Cell, other: str) -> None:
+async def meet(cell: CellStore, other: str) -> None:
     """Store that another cell may get data. Raises ApiError."""
     if other in cell.met or other == cell.name:
         return
@@ -33,7 +33,7 @@ async def meet(cell: Cell, other: str) -> None:
     cell.met |= met
 
 
-async def started_cells(cell: Cell) -> set[str]:
+async def started_cells(cell: CellStore) -> set[str]:
     """Return the cells that may have data. In doubt, that is all of them."""
     members = set(cell.config.members)
     absent = {other for other in cell.others if not cell.is_connected(other)}
@@ -52,7 +52,7 @@ async def started_cells(cell: Cell) -> set[str]:
 class MetCells:
     """Keeps the stored list, at the owner of the first partition."""
 
-    def __init__(self, cell: Cell) -> None:
+    def __init__(self, cell: CellStore) -> None:
         self._cell = cell
         self._writing = asyncio.Lock()
         cell.forwarder.handle(_MEET, self._meet_here)
@@ -73,9 +73,9 @@ class MetCells:
             return set(cell.config.members)
         async with self._writing:
             store = cell.service.state.id
-            stored_by, stored = (await records.load_summary(cell.service, _PARTITION)).met
+            stored_by, stored = (await load_summary(cell.service, _PARTITION)).met
             met = cells.union(stored if stored_by == store else cell.config.members)
             if stored_by != store or stored != met:
-                write = partial(records.set_summary, partition=_PARTITION, field="met", value=(store, sorted(met)))
+                write = partial(set_summary, partition=_PARTITION, field="met", value=(store, sorted(met)))
                 await cell.commit(_PARTITION, write)
             return met

@@ -17,10 +17,10 @@ from msgspec import MsgspecError, Raw, Struct
 from msgspec.msgpack import Decoder, encode
 
 from agent.cluster.discovery import parse_place
+from agent.documents.cells.config import PORT, CellsConfig
 from agent.documents.forwarding.forwarder import Forwarder, Operation, Outcome
 from agent.documents.forwarding.rpc import PeerLostError, Rpc
 from agent.documents.residency import CELL_UNAVAILABLE
-from agent.roleplay.cells.config import PORT, CellsConfig
 from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.log import Logger
 from agent.runtime.peers.transport import PeerTransport
