@@ -71,9 +71,9 @@ class ChatFeature(Feature):
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
         TypedRoutes(agent.require(API), usage.API, ledger, agent.log)
         moderation = self._moderation(config.upstream)
-        messages = NewMessages(moderation)
+        messages = NewMessages(moderation, routes.call)
         routes.fronts |= {"conversations.add_message": messages.add, "conversations.import_messages": messages.add_batch}
-        routes.fronts["personas.remember"] = messages.remember
+        routes.fronts |= {"conversations.edit_message": messages.edit, "personas.remember": messages.remember}
         prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, ledger, moderation)), agent.settings.chat.time_zone)
         routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
 

@@ -3,20 +3,23 @@
 import time
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.json import Decoder, encode
 from msgspec.structs import replace
 
 from agent.documents.interface.routes import Forward, Reply
 from agent.roleplay.chat.conversations.lines import USER
-from agent.roleplay.chat.personas.model import ImportedMessage, MessageImport, NewMemory, NewMessage
+from agent.roleplay.chat.personas.model import ImportedMessage, MessageEdit, MessageImport, NewMemory, NewMessage
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
+from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.runtime.api.call import Call
 
 NEW_S: Final = 600.0
 """An imported message that is older than this is history, and no refusal may stop its import."""
 _MESSAGE: Final = Decoder(NewMessage)
 _IMPORT: Final = Decoder(MessageImport)
+_EDIT: Final = Decoder(MessageEdit)
 _MEMORY: Final = Decoder(NewMemory)
 
 
@@ -28,8 +31,9 @@ def _is_users(message: NewMessage | ImportedMessage, user: str | None, persona: 
 class NewMessages:
     """Each public method is a `Front` of the store's routes."""
 
-    def __init__(self, moderation: Moderation) -> None:
+    def __init__(self, moderation: Moderation, routes: RouteCaller) -> None:
         self._moderation = moderation
+        self._routes = routes
 
     async def _checked[Message: (NewMessage, ImportedMessage)](self, message: Message) -> Message:
         content, payload = await self._moderation.rewritten(message.author, [message.content, message.payload])
@@ -41,6 +45,20 @@ class NewMessages:
             if _is_users(message, message.user, persona_name(call)):
                 return await forward(encode(await self._checked(message)), {})
         return await forward(call.body, {})
+
+    async def edit(self, call: Call, forward: Forward) -> Reply:
+        """Only the stored message tells whose text an edit replaces."""
+        if not self._moderation.is_active:
+            return await forward(call.body, {})
+        edit, plan = call.read_body(_EDIT), call.plan
+        if edit.content is UNSET and edit.payload is UNSET:
+            return await forward(call.body, {})
+        calls = PersonaCalls(self._routes, persona_name(call), b"", plan.timeout_s)
+        stored = await calls.message(plan.text("conversation"), plan.text("id"))
+        if stored is not None and stored.author != calls.persona and (stored.payload or {}).get("role", USER) == USER:
+            content, payload = await self._moderation.rewritten(stored.author, [edit.content, edit.payload])
+            edit = replace(edit, content=content, payload=payload)
+        return await forward(encode(edit), {})
 
     async def remember(self, call: Call, forward: Forward) -> Reply:
         """One refused memory would cost each later prompt its whole recalled block. Lore is the application's own text."""

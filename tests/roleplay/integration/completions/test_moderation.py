@@ -134,11 +134,15 @@ def test_a_backends_turns_and_messages_are_moderated(rig):
     def add_batch(text):
         rig.mira.import_messages(chat, [{"id": "new", "author": rig.user, "time": time.time(), "content": text}], user=rig.user)
 
-    for store in (take_turn, post_turn, add, add_batch):
+    def edit(text):
+        rig.mira.edit_message(chat, "new", content=text)
+
+    for store in (take_turn, post_turn, add, add_batch, edit):
         with pytest.raises(SidecarError, match="flagged"):
             store(FLAGGED)
         store("I am ann@example.com")
-    rig.mira.add_message(chat, "mira", "I am mira@example.com")
+    rig.mira.add_message(chat, "mira", "I am Mira", id="reply")
+    rig.mira.edit_message(chat, "reply", content="I am mira@example.com")
     assert list(filter(None, rig.stored()[0])) == ["I am [email]"] * 4 + ["I am mira@example.com"]
     assert "forbidden" not in rig.exported() and "ann@" not in rig.exported()
 
