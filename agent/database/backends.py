@@ -126,6 +126,7 @@ class Backends:
         self.config = config
         self.table = RoutingTable()
         self.plans = PlanCache(self.table)
+        self._failures: dict[str, str] = {}
         self.accounts: dict[tuple[str, str], Account] = {}
         self.liveness = Liveness()
         self.in_use = asyncio.Event()
@@ -166,6 +167,7 @@ class Backends:
         if shard not in account.pools:
             account.pools[shard] = self._new_pool(account, shard, shard_address(self.config, self.table.map, shard))
             account.pools[shard].set_fencing(self.table.map.fencing)
+            account.pools[shard].failures = self._failures
         return account.pools[shard]
 
     def _new_pool(self, account: Account, shard: str, address: ServerUrl, standby: bool = False) -> Pool:
@@ -309,6 +311,12 @@ class Backends:
         recently = monotonic() - _AVOID_FAILED_S
         primaries = (pool for account in self.accounts.values() for pool in account.pools.values())
         return {pool.shard: pool.failure for pool in primaries if pool.failed_at > recently}
+
+    def last_seen_down(self) -> dict[str, str]:
+        """Like `unavailable`, but a shard stays until the router has reached it again. Time alone shows no recovery."""
+        reached = {pool.shard for account in self.accounts.values() for pool in account.pools.values() if pool.idle or pool.busy}
+        unreached = set(self.shard_names()) - reached
+        return {shard: error for shard, error in self._failures.items() if shard in unreached} | self.unavailable()
 
     def sweep(self) -> None:
         for key, account in list(self.accounts.items()):

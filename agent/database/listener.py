@@ -222,6 +222,8 @@ class Listener:
                 password = await self._authenticator.read_password(client, startup["user"])
             await self._run_session(client, startup, password)
         except SqlError as error:
+            if error.sqlstate == CANNOT_CONNECT:
+                self._backends.table.stats.unavailable += 1
             client.write(wire.error_response(error, "FATAL"))
         except OSError as error:
             self._log.info("database_login_failed", error=str(error) or "timed out")

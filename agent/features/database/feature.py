@@ -75,7 +75,7 @@ class DatabaseFeature(Feature):
             metrics.SUPERVISOR.collect(families, self._supervisor.status)
 
     def status(self) -> dict[str, object]:
-        return {"database": RouterStatus(unavailable=self._backends.unavailable())}
+        return {"database": RouterStatus(unavailable=self._backends.last_seen_down())}
 
     async def drain(self, deadline: float) -> None:
         await self._listener.drain(deadline)

@@ -33,7 +33,7 @@ SUPERVISOR: MetricSource[DatabaseStatus] = MetricSource(METRICS)
 BACKENDS.counter("pilotfish_database_statements", "SQL statements by route: single_shard, cross_shard or replica", _statements, by="route")
 BACKENDS.counter(
     "pilotfish_database_errors",
-    "SQL statements that were refused, or whose shard was unavailable",
+    "SQL statements that were refused, and statements and logins whose shard was unavailable",
     lambda backends: {"refused": backends.table.stats.refused, "unavailable": backends.table.stats.unavailable},
     by="reason",
 )

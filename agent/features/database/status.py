@@ -5,7 +5,7 @@ from typing import Final, TypedDict
 
 class RouterStatus(TypedDict):
     unavailable: dict[str, str]
-    """The error of each shard to which this router has recently failed to connect."""
+    """The error of each shard to which this router has failed to connect, and not reached since."""
 
 
 STATUS: Final = {"database": RouterStatus | None}

@@ -3,6 +3,7 @@
 from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
+import psycopg
 import pytest
 
 from agent.cli.main import main
@@ -10,9 +11,10 @@ from agent.cli.monitoring.budget import Objective
 from agent.cli.monitoring.dashboards import FLEET
 from agent.cli.monitoring.rules import rules
 from pilotfish import Sidecar, SidecarError
-from tests.harness.agent import AgentProcess
 from tests.harness.coordinator.processes import CoordinatorProcess
+from tests.harness.kubernetes.injector import InjectorProcess
 from tests.harness.postgres.server import PostgresServer
+from tests.harness.postgres.sharded import ShardedDatabase
 from tests.harness.process.browser import Browser, chromium
 from tests.harness.programs import require_program
 from tests.harness.proxy.client import RawClient
@@ -30,6 +32,7 @@ OUTAGES = {
     "application": ("PilotfishNoHealthyEndpoint", [ERRORS], "web has no usable endpoint", "0 of 1"),
     "redis": ("PilotfishTierDown", [], "cannot use all of L2", "Redis"),
     "postgres": ("PilotfishDocumentsStorageFailing", [], "cannot store", "documents"),
+    "shard": ("PilotfishSqlShardUnavailable", [], "shard first is down", "SQL shards"),
     "agent": ("PilotfishAgentDown", ["Agents down", ERRORS, BUDGET], "has not reported", None),
     "coordinator": ("PilotfishAgentDown", ["Agents down", LEADER], None, "coordinator"),
 }
@@ -47,7 +50,10 @@ def fleet(tmp_path):
     with ExitStack() as stack:
         start = stack.enter_context
         application, redis, postgres = start(Upstream(response("hi"))), start(RedisServer()), start(PostgresServer())
-        coordinator = start(CoordinatorProcess({}))
+        shard = start(PostgresServer())
+        database = ShardedDatabase(tmp_path, {"first": shard})
+        database.init()
+        coordinator = start(CoordinatorProcess({}, database=database.section))
         health = {"path": "/", "interval": "200ms", "timeout": "30s"}
         config = {
             "api": {"listen": "127.0.0.1:0"},
@@ -57,13 +63,14 @@ def fleet(tmp_path):
             "objects": {"namespaces": {"notes": {"ttl": "10m"}}},
             "services": {"web": {"hosts": ["*"], "endpoints": [application.address], "health": health}},
         }
-        agent = start(AgentProcess(config))
+        agent = start(database.router(config))
         wait_until(lambda: agent.get("/clusters")[0]["endpoints"][0]["condition"] == "usable", "the first health check")
         yield SimpleNamespace(
             stops={
                 "application": application.close,
                 "redis": redis.kill,
                 "postgres": postgres.kill,
+                "shard": shard.kill,
                 "agent": agent.kill,
                 "coordinator": coordinator.kill,
             },
@@ -82,6 +89,8 @@ def use(fleet):
         fleet.sidecar.objects.namespace("notes").put("a", "b")
     with suppress(SidecarError):
         fleet.sidecar.documents.document("notes", "a").put({})
+    with suppress(psycopg.Error):
+        fleet.agent.query("SELECT 1")
 
 
 def green_tiles(fleet):
@@ -123,3 +132,15 @@ def test_nothing_says_healthy_without_a_process(fleet, browser, kind, capsys):
         for width in (390, 1280):
             browser.resize(width, 900)
             browser.shows(*(("header", "request failed", "This data is") if server == kind else warning))
+
+
+def test_the_dashboard_notices_a_stopped_injector(tmp_path):
+    """The coordinator knows no injector, so its console and commands say nothing of one."""
+    require_program("prometheus")
+    with InjectorProcess(tmp_path, image="pilotfish") as injector:
+        targets = [{"targets": [f"127.0.0.1:{injector.port}"]}]
+        job = {"job_name": "pilotfish-injector", "scheme": "https", "tls_config": {"insecure_skip_verify": True}, "static_configs": targets}
+        with prometheus(tmp_path, [], rules(Objective()), jobs=[job]) as server:
+            wait_until(lambda: tiles(server, FLEET)["Agents down"].color == "green", "a green tile", interval_s=0.3)
+            injector.kill()
+            wait_until(lambda: tiles(server, FLEET)["Agents down"].color == "red", "a red tile", interval_s=0.3)
