@@ -37,8 +37,8 @@ from agent.roleplay.chat.personas import ids
 from agent.roleplay.scenes.api import TURN_S_MIN
 from agent.roleplay.scenes.documents import GLOBAL_GROUP
 from agent.roleplay.scenes.model import SceneEvent, SceneState
-from agent.roleplay.scenes.records import COLLECTION, event_key, head_of
 from agent.roleplay.scenes.records import COLLECTION as SCENES
+from agent.roleplay.scenes.records import event_key, head_of
 from agent.runtime.api.errors import ApiError
 
 TIMEOUT_S: Final = 10.0
@@ -54,7 +54,7 @@ class EventId(NamedTuple):
 
     @property
     def head(self) -> DocumentKey:
-        return DocumentKey(COLLECTION, f"{self.scene}/@{self.group}")
+        return DocumentKey(SCENES, f"{self.scene}/@{self.group}")
 
     @property
     def key(self) -> DocumentKey:
@@ -69,7 +69,7 @@ def event_id(key: DocumentKey) -> EventId | None:
     scene, _, rest = key.id.rpartition("/@")
     group, _, number = rest.partition("/")
     generation, _, sequence = number.partition(".")
-    if key.collection != COLLECTION or not (generation.isdecimal() and sequence.isdecimal()):
+    if key.collection != SCENES or not (generation.isdecimal() and sequence.isdecimal()):
         return None
     return EventId(scene, group, int(generation), int(sequence))
 

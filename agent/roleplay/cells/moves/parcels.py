@@ -19,6 +19,7 @@ from agent.documents.crdt.partial import Selection
 from agent.documents.erasure import deletion
 from agent.documents.erasure.ownership import is_content
 from agent.documents.erasure.scrubbing import scrub_document
+from agent.documents.interface import terms
 from agent.documents.interface.changes import delivered_entries
 from agent.documents.interface.jobs import Replica, Write, decode_entry
 from agent.documents.interface.service import DocumentService
@@ -38,10 +39,6 @@ PARCEL_ENTRIES: Final = 128
 PARCEL_BYTES: Final = 1024 * 1024
 PARCEL_REQUESTS: Final = 64
 START: Final[EntryId] = ("", 0, 0)
-_ENTRIES: Final = (
-    "SELECT data FROM $entries WHERE {scope} AND collection = ? AND document = ? AND (origin, sequence, item) > (?, ?, ?) "
-    "ORDER BY origin, sequence, item LIMIT ?"
-)
 _REQUESTS: Final = (
     "SELECT data FROM $changes WHERE {scope} AND document = ? AND request > ? AND collection || '' = ? AND revision + 0 > ? "
     "ORDER BY request LIMIT ?"
@@ -101,7 +98,7 @@ def _stored_entries(replica: Replica, key: DocumentKey, after: EntryId) -> Itera
     document = replica.load(key)
     count = deletion.events_per_step(document) if document.event_counts else PARCEL_ENTRIES
     while document.size:  # a read sees an empty document while it is being deleted
-        entries = [decode_entry(data) for (data,) in replica.query(_ENTRIES, *key, *after, count + 1)]
+        entries = list(map(decode_entry, terms.entries_after(replica, key, after, count + 1)))
         yield from entries
         if len(entries) <= count:
             return

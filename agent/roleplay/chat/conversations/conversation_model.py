@@ -104,6 +104,12 @@ def metadata(document: Document) -> object:
     return {} if value is MISSING else value
 
 
+def metadata_fields(document: Document) -> Metadata:
+    """The metadata as plain values. Empty if the document API has written another shape."""
+    fields = decode(encode(metadata(document)))
+    return fields if isinstance(fields, dict) else {}
+
+
 # -- metadata
 
 
@@ -328,8 +334,7 @@ def delete_for_good(
     last = merge_versions(editor.document.find_event(MESSAGES, others[-1])) if others else StoredMessage()
     if (noted := forgetting.after_deleting(deleted, last, is_imported=is_imported and bool(others))) is None:
         return
-    described = decode(encode(metadata(editor.document)))
-    if isinstance(described, dict) and forgetting.is_title_of(deleted, described.get("title")):
+    if forgetting.is_title_of(deleted, metadata_fields(editor.document).get("title")):
         patch_metadata(editor, ConversationEdit({"title": None}))
     with suppress(EditError):  # the deletion holds even if the metadata is full
         if others:
@@ -347,8 +352,7 @@ def _keep_traces(editor: Editor, traces: list[forgetting.Trace], user: str) -> N
 
 def kept_traces(document: Document) -> list[forgetting.Trace]:
     """Return the traces from when the conversation last lost all its messages."""
-    described = decode(encode(metadata(document)))
-    return forgetting.read(described, forgetting.DELETED) if isinstance(described, dict) else []
+    return forgetting.read(metadata_fields(document), forgetting.DELETED)
 
 
 def remove(editor: Editor, message_id: str) -> None:

@@ -4,8 +4,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from msgspec.json import decode, encode
-
 from agent.documents.crdt.editor import EditError, Editor
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations import forgetting
@@ -42,8 +40,7 @@ def _is_resent(editor: Editor, message: StoredMessage) -> bool:
 
 
 def _renew_title(editor: Editor, before: StoredMessage, after: StoredMessage) -> None:
-    described = decode(encode(conversation.metadata(editor.document)))
-    title = described.get("title") if isinstance(described, dict) else None
+    title = conversation.metadata_fields(editor.document).get("title")
     if forgetting.is_title_of(before, title) and not forgetting.is_title_of(after, title):
         content = after.content if isinstance(after.content, str) else ""
         conversation.patch_metadata(editor, ConversationEdit({"title": forgetting.title_from(content) or None}))
