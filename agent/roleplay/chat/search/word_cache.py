@@ -185,7 +185,8 @@ class WordCache(Section[_Entry]):
             self._drop(scope)
 
     async def _load(self, scope: Scope) -> None:
-        from agent.roleplay.chat.search.corpus import Corpus, estimated_size
+        from agent.documents.text_index.merged import estimated_size
+        from agent.roleplay.chat.search.corpus import Corpus
 
         entry = self.peek(scope)
         if entry is None or entry.loading is not asyncio.current_task():

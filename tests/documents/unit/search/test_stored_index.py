@@ -137,9 +137,8 @@ def test_new_entries_absorb_the_segments_of_up_to_twice_their_number(chat, batch
 
 @pytest.mark.parametrize(("size", "sizes"), [(2**19 - 1, [2, 1]), (2**19, [1, 2])])
 def test_a_segment_ends_at_half_a_mebibyte(chat, monkeypatch, size, sizes):
-    monkeypatch.setattr(
-        "agent.roleplay.chat.search.corpus.merge_versions", lambda _: SimpleNamespace(content=" ", time=0)
-    )  # spares the analysis
+    blank = SimpleNamespace(content=" ", time=0)  # spares the analysis
+    monkeypatch.setattr("agent.roleplay.chat.search.corpus.merge_versions", lambda _: blank)
     chat.add(text=text_for(size))
     chat.add(2)
     chat.index()

@@ -14,6 +14,7 @@ from agent.documents.crdt.editor import EditError
 from agent.documents.interface.service import Edit, NotOwnerError
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.text_index import log_index, log_indexer, postings
+from agent.documents.text_index.merged import estimated_size
 from agent.roleplay.chat.admission import Admission
 from agent.roleplay.chat.indexes import scopes
 from agent.roleplay.chat.indexes.scope_cache import ScopeCache
@@ -21,7 +22,6 @@ from agent.roleplay.chat.indexes.scopes import Scope
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
 from agent.roleplay.chat.search import message_search, word_cache
-from agent.roleplay.chat.search.corpus import estimated_size
 from agent.runtime.api.errors import ApiError
 from tests.harness.chat_clients.simulated_owner import simulated_owner
 from tests.harness.chat_clients.virtual_time import in_virtual_time, now, offloads
