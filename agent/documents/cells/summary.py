@@ -13,7 +13,7 @@ from agent.documents.service import DocumentService
 from agent.documents.stored_names import InternalCollection
 
 
-class StoreSummary(Struct, frozen=True):
+class StoreSummary(Struct, frozen=True, kw_only=True):
     met: tuple[str, frozenset[str]] = ("", frozenset())
     """In the first partition: a store's ID, and the cells that it has met. See `started`."""
     births: list[tuple[str, float]] = []
