@@ -38,7 +38,7 @@ help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:/ { sub(/:.*/, "", $$1); printf "  %-17s %s\n", $$1, $$2 }' Makefile
 	@echo "  test-SUBSYSTEM    run all its tests, slow ones too; BUILD=wheel tests the wheel of make dist. One of: $(SUITES:test-%=%)"
 
-test: test-tools ## run the unit tests and a smoke test of each way in; pass pytest options or paths in ARGS
+test: test-tools ## run the unit tests and a smoke test of each interface; pass pytest options or paths in ARGS
 	$(PYTEST) -m "not slow" -o testpaths="$(UNIT_TESTS) $(SMOKE_TESTS)" $(ARGS)
 
 test-rest: test-tools ## run the quick tests that `make test` leaves out

@@ -22,7 +22,7 @@ from tests.harness.wait import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PYTHON = "3.15"
 COMMAND_S = 120
-WAYS_IN = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Ways in")[2]
+INTERFACES = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Interfaces")[2]
 
 
 @pytest.fixture(scope="module")
@@ -58,7 +58,7 @@ class Reader:
 
     def commands(self, marker):
         """The commands of the shell block that contains `marker`, without their comments."""
-        (block,) = [block for block in re.findall(r"(?ms)^```sh\n(.*?)^```", WAYS_IN) if marker in block]
+        (block,) = [block for block in re.findall(r"(?ms)^```sh\n(.*?)^```", INTERFACES) if marker in block]
         return [re.sub(r" +# .*", "", line).replace("127.0.0.1", self.host) for line in block.splitlines()]
 
     def run(self, command):
@@ -118,7 +118,7 @@ def test_the_generated_plugin_runs(reader):
 
 
 def test_the_manager_starts_a_private_agent(reader):
-    (program,) = re.findall(r"(?ms)^```python\n(.*?)^```", WAYS_IN)
+    (program,) = re.findall(r"(?ms)^```python\n(.*?)^```", INTERFACES)
     (reader.home / "manager.py").write_text(program)
     assert "95" in reader.run("python manager.py")
 
