@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -27,9 +27,7 @@ from agent.consensus.modes.consents import Consents, ProposalValidator
 from agent.consensus.modes.core.epoch import KEY_BYTES, EpochState
 from agent.consensus.modes.core.epochs import Epochs
 from agent.consensus.modes.core.signing import Keys, KeysOf
-from agent.consensus.pbft.config import PbftConfig
-from agent.consensus.pbft.normal_case import Acceptable
-from agent.consensus.pbft.requests import COMMAND_BYTES
+from agent.consensus.pbft.config import COMMAND_BYTES, PbftConfig
 from agent.consensus.raft.config import RaftConfig
 from agent.consensus.replica.io import Storage, Stored
 from agent.consensus.replica.log import HardState, Members, Peer, Recovered, SnapshotMeta
@@ -39,6 +37,9 @@ from agent.consensus.wal.core.opening import InitialLog
 from agent.consensus.wal.interfaces import LogStore
 from agent.runtime import atomic_file
 from agent.runtime.log import Logger
+
+if TYPE_CHECKING:
+    from agent.consensus.pbft.normal_case import Acceptable
 
 COMMAND_BYTES_MAX: Final = (1 << 20) + (64 << 10)
 """Fits a 1 MiB value with its key, conditions and envelope."""

@@ -113,7 +113,6 @@ def end_within(seconds: float, code: int, log: Logger) -> None:
 async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, probes: ProbeConfig | None, claims: PortClaims) -> int:
     from agent.access.pod_guard import needs_pod_guard, refuse_fleet_changes
     from agent.admin.server import AdminServer
-    from agent.fleet.kubernetes.probes import ProbeServer
 
     agent = Agent(settings, log)
     agent.memory.limit_bytes = process_limit(os.environ)
@@ -129,7 +128,11 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
         log.warning("few open files", text=text, files_max=files, clients_max=clients, wanted=wanted)
     reloader = Reloader(path, agent, log)
     admin = AdminServer(agent, agent.features, reloader.reload)
-    probe_server = ProbeServer(probes) if probes is not None else None
+    probe_server = None
+    if probes is not None:
+        from agent.fleet.kubernetes.probes import ProbeServer
+
+        probe_server = ProbeServer(probes)
     health_middlewares = [probe_server.kubelet.observe] if probe_server is not None else []
     if needs_pod_guard(settings, os.environ):
         agent.admin_middlewares.append(refuse_fleet_changes)

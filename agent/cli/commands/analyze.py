@@ -16,7 +16,8 @@ from agent.cli import series_options
 from agent.cli.messages import plain
 from agent.fleet.coordinator.anomaly.detector import WARM_UP, Anomaly, alarms
 from agent.fleet.coordinator.anomaly.root_cause import Graph, Metrics, rank_causes, traffic_metric
-from agent.fleet.coordinator.timeseries.reader import Options, Points, read_edges, read_series
+from agent.fleet.coordinator.timeseries.points import Points
+from agent.fleet.coordinator.timeseries.reader import Options, read_edges, read_series
 from agent.fleet.coordinator.timeseries.spelling import Spelling
 from agent.fleet.coordinator.timeseries.table import BYTES_MAX
 from agent.fleet.coordinator.timeseries.times import iso, parse_time

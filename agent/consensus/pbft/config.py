@@ -2,6 +2,9 @@
 
 from msgspec import Struct
 
+COMMAND_BYTES = 32
+"""A generous estimate of the overhead per command."""
+
 
 class PbftConfig(Struct, frozen=True):
     """`context` identifies the group, epoch and initial state. A signature is valid only in its own context."""

@@ -7,6 +7,7 @@ all members, which then monitor the primary too.
 from collections.abc import Callable
 from math import inf
 
+from agent.consensus.pbft.config import COMMAND_BYTES
 from agent.consensus.pbft.messages import PrePrepare, Request, StableProof, Status
 from agent.consensus.pbft.normal_case import NormalCase
 from agent.consensus.pbft.replica_state import ReplicaState
@@ -20,8 +21,6 @@ RESERVED = 1 << 20
 """Request numbers are reserved on disk in blocks of this size, so that none is reused after a restart."""
 RESENT = 8
 """Batches retransmitted per status message."""
-COMMAND_BYTES = 32
-"""A generous estimate of the overhead per command."""
 
 
 class Requests:

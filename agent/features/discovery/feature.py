@@ -15,7 +15,6 @@ from agent.core.pod_environment import SERVICES_VARIABLE
 from agent.features.control.spec import CONTROL
 from agent.features.discovery import metrics
 from agent.features.identity.spec import ISSUER_TRUST, POD_CALLERS
-from agent.fleet.control.document_cache import DocumentCache
 from agent.fleet.discovery.client import DiscoveryClient, Lookup
 from agent.fleet.discovery.mesh import MeshDialer
 from agent.fleet.discovery.messages import HOST_LENGTH_MAX, POD, Declaration, Resolution, ServiceInfo
@@ -61,6 +60,8 @@ class DiscoveryFeature(Feature):
         pod = os.environ.get("POD_NAME", "")
         if not pod or settings.control is None:
             return None
+        from agent.fleet.control.document_cache import DocumentCache
+
         directory = settings.control.directory
         cache = DocumentCache(Path(directory), self.agent.log) if directory else None
         own = OwnServices(cache, os.environ.get(SERVICES_VARIABLE, ""))

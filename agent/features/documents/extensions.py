@@ -1,4 +1,7 @@
-"""The applications that store their data in documents. Every replica needs all of them, since it holds and erases their data."""
+"""The applications that store their data in documents. Every replica needs all of them, since it holds and erases their data.
+
+Their layouts and watchers are in `routing`.
+"""
 
 from typing import Final
 

@@ -30,7 +30,7 @@ from agent.features.cluster.spec import CLUSTER
 from agent.features.consensus.spec import GLOBAL_STATE, HIERARCHY, STATE
 from agent.features.control.spec import CONTROL
 from agent.features.documents import metrics, spec
-from agent.features.documents.extensions import EXTENSIONS
+from agent.features.documents.routing import ROUTING
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.roleplay.rooms.storage.documents import YjsDocuments
@@ -68,6 +68,8 @@ class DocumentsFeature(Feature):
             await discovery.listen()
             self.network = discovery.network
         if databases:
+            from agent.features.documents.extensions import EXTENSIONS
+
             self.service = DocumentService(config, databases, agent.agent_id, region, agent.log, self.network, EXTENSIONS)
         service = self.service
         self._stats = service.stats if service is not None else DocumentStats()
@@ -84,7 +86,7 @@ class DocumentsFeature(Feature):
             )
         broadcasts = Broadcasts(self._forwarder, service, self._subscriptions, self.network)
         yjs = YjsDocuments(config, region, self._forwarder, self._streams, service, broadcasts)
-        routes = self._routes = Routes(agent.require(API), self._forwarder, self._streams, self._requests, EXTENSIONS, agent.log)
+        routes = self._routes = Routes(agent.require(API), self._forwarder, self._streams, self._requests, ROUTING, agent.log)
         routes.serve(endpoints.API, apis)
         routes.serve(events.API, apis)
         agent.provide(spec.DOCUMENT_ROUTES, routes)
@@ -104,6 +106,7 @@ class DocumentsFeature(Feature):
         from agent.documents.api.subjects import SubjectApi
         from agent.documents.events.resend import ResendApi
         from agent.documents.upkeep.periodic import Upkeep
+        from agent.features.documents.extensions import EXTENSIONS
 
         agent, config = self.agent, service.config
         status = self._status = Status(service)
@@ -136,7 +139,7 @@ class DocumentsFeature(Feature):
         if control := agent.get(CONTROL):
             control.report("documents", lambda: status.report() if service.state.leads or service.storage_error else None)
         consistency = Consistency(service, status, self._forwarder, *self._registers())
-        requests = self._requests = Requests(service, status, consistency, self._forwarder, layouts_of(EXTENSIONS))
+        requests = self._requests = Requests(service, status, consistency, self._forwarder, layouts_of(ROUTING))
         agent.provide(spec.DOCUMENT_REQUESTS, requests)
         agent.provide(spec.DOCUMENT_SCANNER, scanner)
         subjects = SubjectApi(requests, scanner, EXTENSIONS)

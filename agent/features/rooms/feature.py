@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from agent.documents.subjects.erased_users import ErasedUsers
 from agent.features.access.spec import MEMBER_GUARD, USER_AUDIT
@@ -16,11 +16,9 @@ from agent.fleet.control.core.components import RoomsReport
 from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.roleplay.browser import api as user_tokens
-from agent.roleplay.browser.gateway import UserGateway
 from agent.roleplay.browser.issuing import RemoteIssuer, serve_orders
 from agent.roleplay.rooms import api as rooms_api
 from agent.roleplay.rooms import management
-from agent.roleplay.rooms.browser import BrowserListener
 from agent.roleplay.rooms.config import RoomsConfig
 from agent.roleplay.rooms.hub import RoomHub
 from agent.roleplay.rooms.interfaces import CloseCode, RoomError, Subscriber
@@ -29,6 +27,10 @@ from agent.roleplay.rooms.storage.entries import COLLECTION
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.server import ListenError
 from agent.runtime.api.typed import TypedRoutes
+
+if TYPE_CHECKING:
+    from agent.roleplay.browser.gateway import UserGateway
+    from agent.roleplay.rooms.browser import BrowserListener
 
 _RELAYED: Final = b"\0"
 """Starts the broadcast of an update. Any other broadcast is presence."""
@@ -116,6 +118,9 @@ class RoomsFeature(Feature):
         records = agent.require(YJS_DOCUMENTS)
         self._routes = TypedRoutes(api, management.API, management.RoomManagement(self.hub, records), agent.log)
         if config.browser is not None:
+            from agent.roleplay.browser.gateway import UserGateway
+            from agent.roleplay.rooms.browser import BrowserListener
+
             origins, secrets = config.browser.origins, config.browser.secrets
             token_life_s = max(user_tokens.TTL_MAX_S, rooms_api.TOKEN_TTL_MAX_S)
             erased = ErasedUsers(agent.require(DOCUMENT_FORWARDER), token_life_s, agent.log)

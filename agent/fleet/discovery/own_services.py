@@ -2,14 +2,16 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.fleet.control.document_cache import DocumentCache
 from agent.fleet.discovery.messages import DeclaredShards, Membership
+
+if TYPE_CHECKING:
+    from agent.fleet.control.document_cache import DocumentCache
 
 TOPIC: Final = "own-services"
 

@@ -18,9 +18,7 @@ from agent.roleplay.chat.indexes import vector_rows
 from agent.roleplay.chat.indexes.memory_model import is_memory, section_key
 from agent.roleplay.chat.indexes.persona_index import PersonaIndex
 from agent.roleplay.chat.personas import ids, ownership
-from agent.roleplay.chat.personas.layout import LAYOUTS
 from agent.roleplay.chat.personas.model import COLLECTION
-from agent.roleplay.chat.watchers import ConversationWatcher, PersonaWatcher
 
 _decode_sections = Decoder(dict[str, dict[str, Raw]]).decode
 
@@ -57,9 +55,7 @@ def _folded(key: DocumentKey, parts: list[Rendered]) -> list[Rendered]:
 
 
 class ChatExtension(Extension):
-    watchers = MappingProxyType({"documents.get": PersonaWatcher, "conversations.changes": ConversationWatcher})
     indexes = MappingProxyType({COLLECTION: PersonaIndex})
-    layouts = LAYOUTS
     collections = ownership.COLLECTIONS
 
     owns = staticmethod(ownership.owns)

@@ -7,7 +7,8 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
-from agent.fleet.coordinator.timeseries.reader import INFER, Options, read_series, sampling_interval
+from agent.fleet.coordinator.timeseries.points import sampling_interval
+from agent.fleet.coordinator.timeseries.reader import INFER, Options, read_series
 from agent.fleet.coordinator.timeseries.table import BYTES_MAX
 from agent.fleet.coordinator.timeseries.times import iso
 

@@ -15,7 +15,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from agent.fleet.coordinator.timeseries.reader import Points, sampling_interval
+from agent.fleet.coordinator.timeseries.points import Points, sampling_interval
 
 WINDOW_S: Final = 900.0
 SUSPECTS_MAX: Final = 300

@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import pairwise
 from math import isfinite
-from statistics import median_low
 from typing import Final, NamedTuple
 
 from agent.fleet.coordinator.timeseries.json_exports import is_json, read_json
+from agent.fleet.coordinator.timeseries.points import Points, sampling_interval
 from agent.fleet.coordinator.timeseries.table import SAMPLE_ROWS, SUMMARY, Row, Table, decode, parse_table
 from agent.fleet.coordinator.timeseries.times import CLOCK, is_time, parse_time
 
@@ -19,8 +19,6 @@ _TIME_NAME: Final = re.compile(r"(_?time( ?stamp)?|date[ _]?(time)?|period|zeit|
 _INDEX_NAMES: Final = ("", "#", "id", "index", "no", "no.", "nr", "row", "unnamed: 0")
 _EDGE_NAMES: Final = (("caller", "callee"), ("source", "target"), ("from", "to"), ("client", "server"), ("parent", "child"))
 
-Points = list[tuple[float, float]]
-"""(Unix time, value), oldest first."""
 MISSING: Final = frozenset(
     ("", "-", "--", "–", "—", "?", "n/a", "n.a.", "na", "nan", "null", "none", "undefined", "no data", "#n/a", "#div/0!", "#value!", "\\n")
 ) | {"inf", "+inf", "-inf"}  # Prometheus's result of a division by zero
@@ -166,11 +164,6 @@ def read_edges(data: bytes, name: str) -> set[tuple[str, str]]:
             pairs = {(row.cell(caller), row.cell(callee)) for row in table.rows[start + 1 :] if row.cells != header.cells}
             return {pair for pair in pairs if all(pair)}
     raise ValueError(f"{name}: expected a header with the columns caller and callee")
-
-
-def sampling_interval(times: Iterable[float]) -> float:
-    """The usual distance between sorted times, or 0 if there is only one."""
-    return median_low([later - earlier for earlier, later in pairwise(times) if later > earlier] or [0.0])
 
 
 def _title(cell: str) -> str:

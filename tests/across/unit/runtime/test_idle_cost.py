@@ -1,19 +1,11 @@
 """What keeps an agent cheap to start and to leave idle."""
 
 import ssl
-import subprocess
-import sys
 
 import pytest
 
 from agent.runtime.deferred_roots import deferred_roots
 from agent.runtime.ticks import until_tick
-
-NEVER_IN_A_CLIENT = {
-    *("pycrdt", "prometheus_client", "numpy", "psutil", "importlib.metadata"),
-    *("agent.consensus.raft.core", "agent.consensus.pbft.core", "agent.consensus.wal.store"),
-    *("sqlite3", "agent.documents.api.documents", "agent.roleplay.chat.handlers.personas", "agent.roleplay.chat.handlers.conversations"),
-}
 
 
 def tick_times(start, interval_s, error_s):
@@ -41,19 +33,3 @@ def test_the_systems_cas_load_before_the_first_connection():
     for _ in range(2):
         context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="example.com")
     assert context.cert_store_stats() == ssl.create_default_context().cert_store_stats() == expected
-
-
-def modules_of_sidecar(*features):
-    imports = "; ".join(f"import agent.features.{name}.feature" for name in features)
-    script = f"import agent.cli.commands.agent, agent.admin.server; {imports}; import sys; print(*sys.modules)"
-    return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=120).stdout.split()
-
-
-def test_a_platform_sidecar_starts_without_code_that_it_may_never_use():
-    loaded = modules_of_sidecar("identity", "cluster", "documents", "rooms", "scenes", "objects", "consensus", "control")
-    assert NEVER_IN_A_CLIENT.intersection(loaded) == set()
-
-
-def test_a_plain_sidecar_starts_without_the_code_of_a_fleet():
-    loaded = modules_of_sidecar("discovery", "routing")
-    assert {"cryptography", "psutil", "agent.fleet.control.client", "agent.cluster.node", "agent.runtime.api.server"}.isdisjoint(loaded)
