@@ -13,6 +13,9 @@ from tests.across.containers.shell import build, eventually, run
 
 SETTLE_S = 10
 IDLE_S = 15
+RELEASE = "0.9.0"
+RELEASED = f"registry.example/released:{RELEASE}-slim"
+SIDES = {"this checkout": {}, RELEASE: {"image": RELEASED}}
 WHOLE_CORE = {"cpu-limit": "1"}
 RESOURCES = {"cpu": "100m", "memory": "64Mi"}
 # The application shares the pod's process namespace. Each report has the time, and the agent's CPU time and memory.
@@ -37,6 +40,11 @@ class Report(NamedTuple):
         return self.cpu_ticks / os.sysconf("SC_CLK_TCK")
 
 
+class Start(NamedTuple):
+    wall_s: float
+    cpu_s: float
+
+
 def run_pod(script, annotations=None):
     """Run a pod with 100m of CPU to its end. Return the time of its creation and its reports."""
     container = {"image": SLIM, "command": ["sh", "-c", REPORT.replace("$$", "$$$$") + script]}
@@ -49,17 +57,26 @@ def run_pod(script, annotations=None):
     return float(created), [Report(*map(float, line.split())) for line in output.splitlines()]
 
 
-def measure_starts(runs, annotations=None):
-    """The medians of the time until the application runs, and of the agent's CPU time by then."""
-    starts = [run_pod("report", annotations) for _ in range(runs)]
-    return median(reports[0].time - created for created, reports in starts), median(reports[0].cpu_s for _, reports in starts)
+def measure_starts(runs, sides):
+    """For each side's annotations, the medians of the time until the application runs, and of the agent's CPU time by then.
+
+    The sides alternate, so that a change in the machine's load affects all of them.
+    """
+    starts = {side: [] for side in sides}
+    for _ in range(runs):
+        for side, annotations in sides.items():
+            created, (report,) = run_pod("report", annotations)
+            starts[side].append(Start(report.time - created, report.cpu_s))
+    return {side: Start(*map(median, zip(*found, strict=True))) for side, found in starts.items()}
 
 
 def print_starts(kind, runs, baseline_s):
     """A throttled process also takes more CPU time, so that is measured without the limit."""
-    start_s, _ = measure_starts(runs)
-    _, cpu_s = measure_starts(runs, WHOLE_CORE)
-    print(f"{kind}: CPU until ready {cpu_s:.2f} s, delay to the application {start_s - baseline_s:.1f} s", flush=True)
+    limited = measure_starts(runs, SIDES)
+    unlimited = measure_starts(runs, {side: annotations | WHOLE_CORE for side, annotations in SIDES.items()})
+    for side in SIDES:
+        delay_s = limited[side].wall_s - baseline_s
+        print(f"{kind}, {side}: CPU until ready {unlimited[side].cpu_s:.2f} s, delay to the application {delay_s:.1f} s", flush=True)
 
 
 def print_idle():
@@ -71,6 +88,7 @@ def print_idle():
 
 def install(values=""):
     images = f"--set image.repository={REPOSITORY},image.tag=local,image.sidecar={SLIM},injector.replicas=1"
+    images += f" --set injector.allowedImages[0]={RELEASED}"
     run(f"helm --namespace pilotfish upgrade --install pilotfish charts/pilotfish --wait {TIMEOUT} {images} {values}")
 
 
@@ -80,17 +98,17 @@ def main():
     parser.add_argument("--runs", type=int, default=2, help="pod starts for each median")
     args = parser.parse_args()
     if not args.no_build:
-        build("slim", "full")
+        build("full", f"slim-{RELEASE}")
     print(run(f"docker run --rm --network none {SLIM} version").strip())
     for image in (SLIM, FULL):
         size = int(run(f"docker image inspect --format '{{{{.Size}}}}' {image}"))
         print(f"{image}: {size / 1e6:.0f} MB", flush=True)
-    with cluster.new_cluster("sidecar-cost", FULL, SLIM):
+    with cluster.new_cluster("sidecar-cost", FULL, SLIM, RELEASED):
         run("kubectl create namespace pilotfish; kubectl create namespace cost; kubectl label namespace cost pilotfish.io/inject=enabled")
         cluster.create_keyring()
         install()
         eventually("kubectl --namespace cost run probe --image none --dry-run=server --output yaml", "pilotfish-config")
-        baseline_s, _ = measure_starts(args.runs, {"inject": "false"})
+        baseline_s = measure_starts(args.runs, {"no sidecar": {"inject": "false"}})["no sidecar"].wall_s
         print_starts("Default sidecar", args.runs, baseline_s)
         install(f"--values {GAME_VALUES} --set region=eu,gateway.enabled=false")
         print_idle()

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs in the node: builds images from the downloads. Usage: images.sh 0|1|dist [full|slim|game|release-VERSION|game-VERSION|stores]...
+# Runs in the node: builds images from the downloads. Usage: images.sh 0|1|dist [full|slim|game|{release,slim,game}-VERSION|stores]...
 # The first argument is PILOTFISH_COMPILE, or "dist" for the wheel that `make dist` built.
 set -euo pipefail
 if [ "$1" = dist ]; then
@@ -29,6 +29,12 @@ build_release() {
     --build-arg "EXTRAS=[postgres]" --build-arg PILOTFISH_COMPILE=0 "$source"
 }
 
+# Compiled if the checkout's image is, so that the two can be compared.
+build_released_slim() {
+  local source=/state/release-$1
+  build "registry.example/released:$1-slim" --file "$source/docker/Dockerfile" --target slim --build-arg "PILOTFISH_COMPILE=${2/dist/1}" "$source"
+}
+
 build_released_game() {
   local source=/state/release-$1
   build "registry.example/roleplay:$1" --file "$source/examples/roleplay/Dockerfile" "$source"
@@ -41,6 +47,7 @@ for name in "${@:2}"; do
     slim) build registry.example/pilotfish:local-slim "${AGENT_OPTIONS[@]}" --target slim . ;;
     game) build registry.example/roleplay:local --file examples/roleplay/Dockerfile . ;;
     release-*) build_release "${name#release-}" ;;
+    slim-*) build_released_slim "${name#slim-}" "$1" ;;
     game-*) build_released_game "${name#game-}" ;;
     stores)
       build postgres:17-alpine tests/across/containers/stand_ins/postgres
