@@ -1,19 +1,21 @@
 """The admin routes that every agent has: health, metrics, diagnostics and lifecycle."""
 
 import asyncio
+import hmac
 import os
 from collections.abc import Awaitable, Callable
 from itertools import accumulate
 from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from agent.admin import responses
-from agent.admin.api import AdminApi, error_response
+from agent.admin.api import AdminApi, error_response, json_response
 from agent.admin.metrics import on_metrics
 from agent.admin.recent_requests import RecentRequests, summarize
+from agent.core.pod_environment import UID_VARIABLE
 from agent.core.schema import ANYTHING, Named
 from agent.core.statuses import ReloadStatus, UpstreamStatus
 from agent.framework.context import AgentContext
@@ -39,6 +41,7 @@ _LISTING: Final = {
     "prefix": "filter by target prefix",
     "limit": "maximum number of entries (default: 100)",
 }
+_CALLERS: Final = {"pod": "the pod's UID: add the latest addresses of callers without mTLS"}
 _WHY: Final = {"id": "X-Request-Id of the request", "target": "request target; selects the latest match"}
 
 
@@ -68,10 +71,13 @@ class HealthApi(AdminApi):
     async def metrics(self, request: web.Request) -> web.Response:
         return await on_metrics(self.agent, self.features, self._scraping, request)
 
-    @Route("GET", "/callers", "viewer", "The pod's callers, with the latest addresses of those without mTLS", CallerReport)
+    @Route("GET", "/callers", "viewer", "The pod's callers", CallerReport, parameters=_CALLERS)
     async def callers(self, request: web.Request) -> web.Response:
-        report = caller_report(self.agent.path.inbound, perf_counter())
-        return web.Response(body=msgspec.json.encode(report), content_type="application/json")
+        """The health port is open to all, and an address may be a user's. Only readers of the Pod object know its UID."""
+        callers = caller_report(self.agent.path.inbound, perf_counter()).callers
+        if not _is_own_pod(request.query.get("pod", "")):
+            callers = [replace(caller, sources={}) for caller in callers]
+        return json_response(CallerReport(callers))
 
 
 class CommonApi(AdminApi):
@@ -227,6 +233,11 @@ class CommonApi(AdminApi):
         from agent.admin.openapi import build_document  # rarely requested, so not loaded at start-up
 
         return web.json_response(build_document(self.agent.specs))
+
+
+def _is_own_pod(uid: str) -> bool:
+    own = os.environ.get(UID_VARIABLE, "")
+    return bool(own) and uid.isascii() and hmac.compare_digest(uid, own)
 
 
 def _readiness(state: tuple[bool, str]) -> web.Response:

@@ -99,17 +99,17 @@ def _ask_agent(kubectl: Kubectl, namespace: str, name: str, path: str) -> str:
     return kubectl.run("get", f"--raw={url}", "--request-timeout=15s")
 
 
-def read_callers(kubectl: Kubectl, namespace: str, name: str) -> CallerReport:
+def read_callers(kubectl: Kubectl, namespace: str, name: str, uid: str) -> CallerReport:
     """Raises KubectlError."""
     try:
-        return msgspec.json.decode(_ask_agent(kubectl, namespace, name, caller_report.PATH), type=CallerReport)
+        return msgspec.json.decode(_ask_agent(kubectl, namespace, name, f"{caller_report.PATH}?pod={uid}"), type=CallerReport)
     except msgspec.MsgspecError:
         raise KubectlError(f"port {constants.HEALTH_PORT} does not serve an agent's callers") from None
 
 
 def _read_calls(kubectl: Kubectl, pod: Pod) -> None:
     with suppress(KubectlError):  # the metrics still give the verdict, without addresses
-        pod.calls = past_calls(pod.workload, read_callers(kubectl, pod.namespace, pod.name).callers, time.time())
+        pod.calls = past_calls(pod.workload, read_callers(kubectl, pod.namespace, pod.name, pod.uid).callers, time.time())
 
 
 def _read_metrics(kubectl: Kubectl, pod: Pod) -> None:

@@ -44,7 +44,8 @@ def _has_ready_agent(pod: Pod) -> bool:
 
 def _denied_callers(kubectl: Kubectl, pod: Pod) -> list[Caller] | KubectlError:
     try:
-        return list(filter(_is_being_denied, read_callers(kubectl, pod.namespace, pod.name).callers))
+        report = read_callers(kubectl, pod.namespace, pod.name, pod.manifest["metadata"].get("uid", ""))
+        return list(filter(_is_being_denied, report.callers))
     except KubectlError as failure:
         # An earlier release has no such route, and gets a finding for its image.
         return [] if "(NotFound)" in str(failure) or _has_left(kubectl, pod) else failure

@@ -82,7 +82,7 @@ def environment(config: InjectorConfig, sidecar: SidecarConfig, pod_name: str = 
         found["PILOTFISH_LISTEN_ADMIN"] = found["PILOTFISH_ADMIN"] = f"unix:{constants.DATA_FOLDER}/admin.sock"
     if sidecar.config:
         found[pod_environment.BASE_CONFIG_VARIABLE] = _field(f"metadata.annotations['{constants.AGENT_CONFIG}']")
-    if sidecar.mtls != "disabled":
+    if sidecar.mtls != "disabled" or sidecar.inbound_port:
         found[pod_environment.UID_VARIABLE] = _field("metadata.uid")
     if sidecar.forwarded_headers:
         found["PILOTFISH_HEADERS_FORWARDED"] = sidecar.forwarded_headers

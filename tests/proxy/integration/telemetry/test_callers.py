@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from agent.cli.main import main
+from agent.core.pod_environment import UID_VARIABLE
 from agent.fleet.injector.caller_history import CallerHistory, with_pods, with_report
 from agent.fleet.injector.workload import workload_name
 from agent.proxy.authorization import Peer
@@ -65,13 +66,15 @@ class Shop(ExitStack):
         self.agents, self.ingress, services = {}, {}, {}
         for name, application in applications.items():
             files = identity(authority, folder / name, SERVER, mode="permissive")
-            agent = self.enter_context(AgentProcess({"listen": {"ingress": "127.0.0.1:0"}, "application": application, "identity": files}))
+            config = {"listen": {"ingress": "127.0.0.1:0", "health": "127.0.0.1:0"}, "application": application, "identity": files}
+            agent = self.enter_context(AgentProcess(config, environ={UID_VARIABLE: name}))
             self.agents[name], self.ingress[name] = agent, agent.addresses["ingress"][0]
             services[name] = {**application, "hosts": [name], "endpoints": [self.ingress[name]], "identity": SERVER}
         listen = {"tcp": {"db": "127.0.0.1:0"}}
         config = {"listen": listen, "services": services, "identity": identity(authority, folder / "web", CLIENT)}
         self.web = self.agents["web"] = self.enter_context(AgentProcess(config))
         self.pods = [pod(name, f"127.0.0.1:{agent.admin[1]}") for name, agent in self.agents.items()]
+        self.history = with_pods(self.history, {name: name for name in self.agents}, (), {})
         return self
 
     def callers(self, *options):
@@ -185,12 +188,27 @@ def test_the_answer_is_unknown_until_the_whole_window_has_been_seen(shop):
 def test_the_callers_of_a_former_pod_count(shop):
     with RawClient(split(shop.ingress["orders"])) as client:
         assert client.get("/200").status == 200
-    report = msgspec.convert(shop.agents["orders"].get("/callers"), CallerReport)
-    shop.history = with_report(shop.history, "former", "orders", report, time.time() - 600, is_whole=True)
+    report = msgspec.convert(shop.agents["orders"].get("/callers?pod=orders"), CallerReport)
+    shop.history = with_report(shop.history, "orders", "orders", report, time.time() - 600, is_whole=True)
     del shop.pods[0]
     code, text = shop.callers("--strict")
     assert code == 1 and "last call 10 min ago" in text and "from pod office/legacy (127.0.0.1), 10 min ago" in text
     assert shop.callers("--strict", "--since=5m")[0] == 0
+
+
+def test_only_a_reader_of_the_pod_gets_its_callers_addresses(shop):
+    with RawClient(split(shop.ingress["orders"])) as client:
+        assert client.get("/200").status == 200
+
+    def addresses(query):
+        with RawClient(split(shop.agents["orders"].addresses["health"][0])) as client:
+            report = msgspec.json.decode(client.get(f"/callers{query}").body, type=CallerReport)
+        assert report.callers
+        return [address for caller in report.callers for address in caller.sources]
+
+    assert addresses("?pod=orders") == ["127.0.0.1"]
+    for query in ("", "?pod=", "?pod=db", "?pod=%C3%A9"):
+        assert addresses(query) == []
 
 
 def test_only_the_latest_plaintext_addresses_are_kept():
