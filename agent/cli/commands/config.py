@@ -5,6 +5,7 @@ import ast
 import inspect
 import json
 import sys
+import types
 import typing
 from typing import Any
 
@@ -86,19 +87,26 @@ def schema_text() -> str:
         docs = field_docs(struct)
         hints = typing.get_type_hints(struct, include_extras=True)
         for name, field_schema in definition["properties"].items():
-            meta = hints[name].__metadata__[0] if typing.get_origin(hints[name]) is typing.Annotated else None
-            unit = (meta.extra or {}).get("unit") if meta is not None else None
-            if unit in _PATTERNS:
+            if spellings := _unit_spellings(hints[name]):
                 default = {"default": field_schema["default"]} if "default" in field_schema else {}
                 field_schema.clear()
-                field_schema.update(
-                    {"anyOf": [{"type": "number", "minimum": 0}, {"type": "string", "pattern": _PATTERNS[unit]}], **default}
-                )
+                field_schema.update({"anyOf": spellings, **default})
             if docs.get(name):
                 field_schema["description"] = docs[name]
     schema["$defs"]["Settings"]["patternProperties"] = {"^x-": {}}
     schema["title"] = "Pilotfish agent configuration"
     return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"
+
+
+def _unit_spellings(kind: Any) -> list[dict[str, Any]]:
+    """The schemas of a quantity, which may be optional: a number, or text with its unit. Empty for any other type."""
+    if typing.get_origin(kind) is typing.Annotated:
+        unit = (kind.__metadata__[0].extra or {}).get("unit")
+        return [{"type": "number", "minimum": 0}, {"type": "string", "pattern": _PATTERNS[unit]}] if unit in _PATTERNS else []
+    match typing.get_args(kind):
+        case (required, types.NoneType) if spellings := _unit_spellings(required):
+            return [*spellings, {"type": "null"}]
+    return []
 
 
 def structs(root: type[msgspec.Struct] = Settings) -> list[type[msgspec.Struct]]:

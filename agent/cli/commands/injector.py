@@ -28,6 +28,7 @@ from agent.fleet.injector.containers import environment
 from agent.fleet.injector.inherited_proxy import Objects, resolve_inherited_proxy, sets_proxy
 from agent.fleet.injector.pod import PASS_ALL, inject
 from agent.fleet.injector.policy import Namespace
+from agent.fleet.injector.resources import fit
 from agent.runtime.byte_budget import shared_budget
 from agent.runtime.log import Logger
 
@@ -98,9 +99,10 @@ def _sample_environment(config: InjectorConfig) -> dict[str, str]:
     pod = {"POD_NAME": "pod", "POD_NAMESPACE": "default", "POD_IP": "192.0.2.1" if config.ip_families[0] == "ipv4" else "2001:db8::1"}
     if config.issuer is not None and config.defaults.mtls != "disabled":
         pod["PILOTFISH_IDENTITY"] = json.dumps({"all_ports": True, "issuer": {"url": config.issuer.url, "trust_bundle": ""}})
+    sidecar, _ = fit(config.defaults, {"containers": [{}]}, ())
     return pod | {
         one["name"]: one["value"]
-        for one in environment(config, config.defaults)
+        for one in environment(config, sidecar)
         if "value" in one and one["name"] not in (SECRET_VARIABLE, EPHEMERAL_VARIABLE)
     }
 

@@ -135,7 +135,7 @@ def _value_problems(sidecar: SidecarConfig) -> list[tuple[str, str]]:
     errors += [("allow_callers", problem) for one in sidecar.allow_callers if one != ANONYMOUS and (problem := pattern_problem(one))]
     if sidecar.inbound_port in OWN_PORTS:
         errors.append(("inbound_port", f"found {sidecar.inbound_port}, which the agent itself uses"))
-    if sidecar.cache_size < CACHE_SIZE_MIN:
+    if sidecar.cache_size is not None and sidecar.cache_size < CACHE_SIZE_MIN:
         errors.append(("cache_size", f"found {sidecar.cache_size}, expected at least 8MiB"))
     return errors
 

@@ -56,12 +56,13 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Overrides the same fields of `application`. Applies only with `inbound_port`."""
     forwarded_headers: Literal["", "x-forwarded", "forwarded", "both", "off"] = ""
     """Overrides `headers.forwarded`. ``off`` leaves all forwarding headers as they arrive."""
-    cache_size: Size = 16 * 1024 * 1024
-    """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match. 64 MiB with a `config` or `secret`."""
-    cpu_request: Quantity = "50m"
-    """The agent container's CPU request, as a Kubernetes quantity."""
-    cpu_limit: Quantity = "1"
-    """An agent uses one core at most."""
+    cache_size: Size | None = None
+    """Overrides the agent's ``cache.size``, so that the container's memory can be sized to match. Defaults to 16 MiB, and to 64 MiB with a
+    `config` or `secret`."""
+    cpu_request: Quantity = ""
+    """The agent container's CPU request, as a Kubernetes quantity. Defaults to ``50m``."""
+    cpu_limit: Quantity = ""
+    """Defaults to ``1``, because an agent uses one core at most."""
     memory_request: Quantity = ""
     """Defaults to the cache size plus 48 MiB, and to at least 128 MiB with a `config` or `secret`, as in a fleet."""
     memory_limit: Quantity = ""

@@ -190,7 +190,7 @@ def _inject(
     if requested.data_volume and requested.data_volume not in (volume["name"] for volume in spec.get("volumes") or ()):
         raise BadPod(f"annotation {constants.PREFIX}data-volume: found {requested.data_volume!r}, expected one of the pod's volumes")
     native = kubernetes_minor(config) >= NATIVE_SINCE if requested.sidecar == "auto" else requested.sidecar == "native"
-    sidecar, resource_warnings = fit(_with_implied(requested, declared, base_config, ports), declared, spec, limits)
+    sidecar, resource_warnings = fit(_with_implied(requested, declared, base_config, ports), spec, limits)
     warnings += resource_warnings
     warnings += override_warnings(declared, requested, sidecar)
     warnings += unprotected_port_warnings(spec, sidecar)

@@ -1,7 +1,7 @@
 """Sizes the sidecar to fit its annotations, the pod's QoS class and the namespace's LimitRanges."""
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -10,11 +10,11 @@ from msgspec import Struct, structs
 
 from agent.fleet.injector.annotations import CACHE_SIZE_MIN
 from agent.fleet.injector.config import MEMORY_OVERHEAD, SidecarConfig
-from agent.fleet.injector.constants import PREFIX
 from agent.fleet.kubernetes.quantities import amount, is_guaranteed, written
 
 MIB: Final = 1024 * 1024
 IDLE_MEMORY: Final = 64 * MIB
+CACHE_SIZE: Final = 16 * MIB
 PROXY_MEMORY: Final = 48 * MIB
 """What an agent that only proxies uses under ordinary traffic, beside its cache."""
 CONFIGURED_REQUEST_MIN: Final = 128 * MIB
@@ -35,29 +35,21 @@ class Limit(Struct, rename="camel"):
     max_limit_request_ratio: dict[str, str] = {}
 
 
-def fit(
-    sidecar: SidecarConfig, annotations: Collection[str], spec: dict[str, Any], limits: Sequence[Limit]
-) -> tuple[SidecarConfig, list[str]]:
-    """The sidecar with all four quantities and its cache size settled, and any warnings. Only built-in defaults adapt to LimitRanges."""
-
-    def explicit(field: str) -> bool:
-        value = getattr(sidecar, field)
-        return value != "" and (PREFIX + field.replace("_", "-") in annotations or value != getattr(SidecarConfig(), field))
-
+def fit(sidecar: SidecarConfig, spec: dict[str, Any], limits: Sequence[Limit]) -> tuple[SidecarConfig, list[str]]:
+    """The sidecar with all four quantities and its cache size settled, and any warnings. Only unset ones adapt to LimitRanges."""
     pod_level = any((spec.get("resources") or {}).values())  # then it alone decides the QoS class
     guaranteed = is_guaranteed([spec] if pod_level else [*(spec.get("initContainers") or ()), *spec["containers"]])
-    has_own_cache_size = explicit("cache_size")
-    if (sidecar.config or sidecar.secret) and not has_own_cache_size:
-        sidecar = structs.replace(sidecar, cache_size=CONFIGURED_CACHE_SIZE)
+    is_configured = bool(sidecar.config or sidecar.secret)
+    cache_size = sidecar.cache_size or (CONFIGURED_CACHE_SIZE if is_configured else CACHE_SIZE)
     defaults = {
         "cpu": (Decimal("0.05"), Decimal(1)),
-        "memory": _default_memory(sidecar),
+        "memory": _default_memory(cache_size, is_configured=is_configured),
     }
-    changes: dict[str, Any] = {}
+    changes: dict[str, Any] = {"cache_size": cache_size}
     warnings = []
     for name, (request, limit) in defaults.items():
         fields = f"{name}_request", f"{name}_limit"
-        own_request, own_limit = (amount(getattr(sidecar, field)) if explicit(field) else None for field in fields)
+        own_request, own_limit = (amount(getattr(sidecar, field)) for field in fields)
         used = _application_limit(spec, name)
         if guaranteed and name == "cpu":  # the limit is also reserved, so keep it in proportion to the application
             limit = min(limit, max(used, GUARANTEED_CPU_MIN))
@@ -75,19 +67,19 @@ def fit(
                 warnings.append(f"pilotfish: {field.replace('_', '-')} is {changes[field]}, not {getattr(sidecar, field)}: {reason}")
     memory = changes["memory_limit"]
     room = int((amount(memory) or 0) - IDLE_MEMORY) * 2 // 3 // MIB * MIB
-    if room < sidecar.cache_size:
-        if not has_own_cache_size:
+    if room < cache_size:
+        if sidecar.cache_size is None:
             changes["cache_size"] = max(room, CACHE_SIZE_MIN)
             warnings.append(f"pilotfish: the cache is reduced to {changes['cache_size'] // MIB}MiB to fit the memory limit of {memory}")
-        if changes.get("cache_size") != room:
+        if changes["cache_size"] != room:
             warnings.append(f"pilotfish: the agent and its cache may not fit in the memory limit of {memory}")
     return structs.replace(sidecar, **changes), warnings
 
 
-def _default_memory(sidecar: SidecarConfig) -> tuple[Decimal, Decimal]:
+def _default_memory(cache_size: int, *, is_configured: bool) -> tuple[Decimal, Decimal]:
     """The request and the limit."""
-    request = max(sidecar.cache_size + PROXY_MEMORY, CONFIGURED_REQUEST_MIN if sidecar.config or sidecar.secret else 0)
-    limit = max(sidecar.cache_size * 3 // 2 + MEMORY_OVERHEAD, LIMIT_MIN)
+    request = max(cache_size + PROXY_MEMORY, CONFIGURED_REQUEST_MIN if is_configured else 0)
+    limit = max(cache_size * 3 // 2 + MEMORY_OVERHEAD, LIMIT_MIN)
     return _whole_mib(request), _whole_mib(limit)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from agent.app.settings import parse
 from agent.cli.commands.injector import read_agent_config
-from agent.fleet.injector.config import InjectorConfig
+from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.pod import inject
 from agent.fleet.injector.resources import Limit
 from tests.fleet.unit.injector.test_pod import FLEET, agent_of, injected, pod
@@ -27,6 +27,17 @@ def test_guaranteed_pod_reserves_only_the_cpu_it_needs(annotations, cpu):
     assert agent["resources"] == {"requests": size, "limits": size}
     whole_pod = {**size, "cpu": f"{int(cpu[:-1]) + 100}m"}
     assert redirect["resources"] == {"requests": whole_pod, "limits": whole_pod}
+
+
+@pytest.mark.parametrize(("defaults", "cache_mib"), [({}, 64), ({"cache_size": 16 * 2**20}, 16)])
+def test_the_charts_cache_size_applies_to_a_sidecar_with_a_secret(defaults, cache_mib):
+    spec = injected(pod({"secret": "keys"}), InjectorConfig(defaults=SidecarConfig(**defaults)))
+    assert variables(spec)["PILOTFISH_CACHE_SIZE"] == str(cache_mib * 2**20)
+
+
+def test_the_charts_cpu_limit_applies_to_a_guaranteed_pod():
+    spec = injected(pod({}, {"resources": SMALL}), InjectorConfig(defaults=SidecarConfig(cpu_limit="1")))
+    assert agent_of(spec)["resources"]["limits"]["cpu"] == "1"
 
 
 def test_pod_level_resources_stay_guaranteed():
