@@ -13,12 +13,14 @@ from agent.cache.objects.core.policy import resolve
 from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.store import ObjectStore
 from agent.cache.objects.core.version import Version
+from agent.runtime.garbage_collection import trim_heap
 
 
 def main(size: int, value: int, tags: int) -> None:
     store = ObjectStore(size)
     part = store.open("profiles", resolve(NamespaceConfig()), "profiles")
     gc.collect()
+    trim_heap()  # values would otherwise fill the holes that compiling the imports has left
     before = psutil.Process().memory_info().rss
     number = 0
     while not part.stats.evictions:
