@@ -6,6 +6,7 @@
 |---|---|---|
 | `api` | Takes a request on any agent, and turns it into an edit or a read at the owner | The event loop |
 | `consistency`, `changes`, `subjects`, `upkeep` | Wait for a level; notify watchers; spread erasures; renew leases | The event loop |
+| `remote_cache` | Serves other owners' popular documents, and checks them against the database at each use | The event loop |
 | `forwarding` | Takes an operation to the agent that owns the document's partition | The event loop |
 | `service`, `renderings`, `scanner` | Queue jobs for the storage thread; cache documents as JSON; run long reads | The event loop |
 | `engine` | Runs all waiting jobs as one batch: one statement loads what they need, and one commits | The storage thread |

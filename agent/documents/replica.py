@@ -555,6 +555,7 @@ class Replica(ABC):
             self.store.stats.record_failure(f"indexing {key.label}", error)
             self.set_terms(key, [])
             self.store.mark_changed(key)
+            self.mark_for_other_owners(key)
 
     def _derive(self, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None) -> None:
         """Update the indexes, and tell the watchers."""
@@ -569,3 +570,8 @@ class Replica(ABC):
         if edit is not None and not all(extension.can_push(key, document, added) for extension in self.store.extensions):
             edit = None
         self.store.mark_changed(key, edit)
+        self.mark_for_other_owners(key)
+
+    @abstractmethod
+    def mark_for_other_owners(self, key: DocumentKey) -> None:
+        """Invalidate their copies of the document's group. A change does so by itself, but a write of index terms does not."""

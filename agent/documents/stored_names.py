@@ -50,6 +50,8 @@ REFUSED_MESSAGES: Final = "refused-messages"
 """The agent's own collection, with the IDs `USER/PERSONA`."""
 MODEL_USAGE: Final = "model-usage"
 """The agent's own collection of users' ledgers."""
+CACHED_BY_ALL_OWNERS: Final = frozenset({"personas", "persona-characters"})
+"""The collections in which any owner may cache the documents that are not spread. All owners of a database must agree on them."""
 
 
 class InternalCollection:

@@ -9,7 +9,7 @@ from msgspec.json import Decoder
 
 from agent.documents.api.endpoints import RepairRequest
 from agent.documents.api.late_writes import Fence, catch_up
-from agent.documents.api.requests import Requests, Response, envelope, path_name, wait_time
+from agent.documents.api.requests import NEAR, Requests, Response, envelope, path_name, wait_time
 from agent.documents.changes.feed import FeedQuery
 from agent.documents.changes.listing import Listing
 from agent.documents.crdt import plain
@@ -21,6 +21,7 @@ from agent.documents.engine.jobs import EDIT_STATUS, Phase
 from agent.documents.erasure.records import record_return
 from agent.documents.keys import DocumentKey, check_name, public
 from agent.documents.queries import responses_of
+from agent.documents.remote_cache import RemoteDocuments
 from agent.documents.replication.comparison import findings
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.stored_names import REVOKED_API_KEYS
@@ -45,6 +46,7 @@ class DocumentApi:
         self._service = requests.service
         self._consistency = requests.consistency
         self._listing = Listing(requests.service, requests.forwarder)
+        self._remote = RemoteDocuments(requests.service, requests.forwarder)
 
     def _key(self, call: Call) -> DocumentKey:
         collection, _, name = path_name(call).partition("/")
@@ -58,7 +60,9 @@ class DocumentApi:
             return await self.changes(call)
         key = self._key(call)
         required = self._requests.requirement(call, key)
-        served = await self._consistency.read(key, required, partial(self._service.read, key))
+        may_use_copy = NEAR in call.plan.parameters and required.level in ("eventual", "causal") and not required.session
+        read = partial(self._remote.read, key, required.deadline) if may_use_copy else partial(self._service.read, key)
+        served = await self._consistency.read(key, required, read)
         response = served.value.response()
         if response["value"] is None:
             raise ApiError(404, "document_not_found", f"document {path_name(call)} does not exist", "", **envelope(served, required))

@@ -30,6 +30,8 @@ from agent.runtime.api.errors import ApiError, bad
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Sender
 
 Response = dict[str, object]
+NEAR: Final = "near"
+"""A parameter of the agent's own reads of a popular document. It names a user, whose owner then answers from its `remote_cache`."""
 _UNCONDITIONAL: Final = Conditions()
 _NOT_SOLE: Final = "not_sole_replica"
 """The code of the error with which a guard refuses a write. Clients never see it."""

@@ -15,7 +15,7 @@ from agent.core.histogram import Histogram
 from agent.documents.api.endpoints import DocumentEndpoint
 from agent.documents.api.extension import Extension, layouts_of
 from agent.documents.api.late_writes import Start
-from agent.documents.api.requests import Requests, Response, conditions_of, path_name, sender_of, wait_time
+from agent.documents.api.requests import NEAR, Requests, Response, conditions_of, path_name, sender_of, wait_time
 from agent.documents.api.retries import UNDECIDABLE, Attempts, Retry, UndecidedWrites, outcome_unknown
 from agent.documents.api.watches import Watches
 from agent.documents.changes.streams import ChangeStreams
@@ -293,7 +293,13 @@ class Routes:
         if needs_key:
             key = secrets.token_urlsafe(12)  # a change of owner may repeat the request
 
+        near = plan.parameters.get(NEAR) if endpoint.handler == "documents.get" else None
+        detours = [partition_of(near.decode(errors="replace"))] if near else []
+
         def target() -> int:
+            """Only the first attempt tries another owner's copy."""
+            if detours:
+                return detours.pop()
             return forwarder.home() if partition is None else partition
 
         def parameters() -> dict[str, bytes]:
@@ -333,7 +339,8 @@ class Routes:
     async def _serve_forwarded(self, request: ForwardedRequest, peer: str) -> Reply:
         if request.handler not in self._handlers:
             raise ApiError(501, "not_implemented", "the partition's owner does not support this request; upgrade it", NO)
-        if request.partition is not None and not self._forwarder.serves(request.partition):
+        may_use_copy = request.handler == "documents.get" and NEAR in request.parameters
+        if request.partition is not None and not self._forwarder.serves(request.partition) and not may_use_copy:
             raise NotOwnerError
         endpoint, _ = self._routes[request.handler]
         budget = self._server.budget

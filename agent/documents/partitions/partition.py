@@ -18,6 +18,7 @@ from agent.documents.partitions.snapshots import install, staged_keys
 from agent.documents.replica import ERASURES, INDEX_BYTES_PER_ENTRY, SEVERAL_SUBJECTS, Replica, decode_change, decode_entry, memory_size
 from agent.documents.replication.core.clock import EMPTY
 from agent.documents.replication.core.inbox import Waiting
+from agent.documents.replication.core.marks import ChangeMarks, group_of
 from agent.documents.replication.core.messages import ArchiveCut, SnapshotEnd
 from agent.documents.replication.core.positions import Cut, IndexState, Position, StagedSnapshot
 from agent.documents.storage.batches import Term, name_hash
@@ -103,6 +104,8 @@ class Partition(Replica):
         self._erased_at = position.log_end
         self._named: dict[tuple[str, str], int] = {}
         """By origin and collection, how much of the region's view this owner's changes have named as dependencies."""
+        self._changed_groups: set[int] = set()
+        """Those that the next position marks."""
         staged = {snapshot.end.stream for snapshot in self.snapshots}
         unfinished = self.query(_UNFINISHED_WORK, removal.UNFINISHED)
         self._orphans = {stream for stream, subject in unfinished if not subject} - staged
@@ -159,9 +162,25 @@ class Partition(Replica):
             self._indexes,
             self.merged_at,
             self.collected,
+            self._next_marks(),
         )
         self.server.replace_position(self.number, self.position.number, encode(self.position))
         return self.position
+
+    def mark_for_other_owners(self, key: DocumentKey) -> None:
+        group = group_of(key.collection, key.id)
+        if group is not None:
+            self.begin()
+            self._changed_groups.add(group)
+
+    def _next_marks(self) -> ChangeMarks:
+        changed = self._changed_groups
+        self._changed_groups = set()
+        marks = self.position.marks
+        number = self.position.number + 1
+        if marks is None or self.snapshots or self.position.snapshots:
+            return ChangeMarks(number)
+        return marks.after(number, changed) if changed else marks
 
     def end_batch(self) -> None:
         self.loaded.clear()
@@ -352,7 +371,9 @@ class Partition(Replica):
     def accept(self, change: Change, data: bytes) -> None:
         self._append(change, data)
         self.inbox.add(Waiting(change, self.log_end, len(data), self.database.now()))
-        self._store.on_received(DocumentKey(change.collection, change.document))
+        key = DocumentKey(change.collection, change.document)
+        self._store.on_received(key)
+        self.mark_for_other_owners(key)  # a read here applies the change first, so no copy may be served without it
 
     def accept_snapshot(self, end: SnapshotEnd, chunks: list[int]) -> None:
         self.snapshots.append(StagedSnapshot(end, chunks, self.log_end, dict(self.received), self.database.now()))

@@ -29,7 +29,7 @@ class ChatConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The IANA time zone of users whose requests name none, such as `Europe/Berlin`. It decides what "yesterday" means. Empty: UTC."""
     search_cache: Size = 128 * 1024 * 1024
     """Approximate memory for active users' messages and word indexes. With `embeddings` it is doubled, and also holds their vectors.
-    The indexes of users with thousands of memories take up to half as much in addition."""
+    The indexes of memories and the copies of other owners' lore take up to half as much in addition."""
     embeddings: EmbeddingsConfig | None = None
     """Lets prompts, recall by text and message search match by meaning as well as by words. Absent: only by words."""
     qdrant: str = ""

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from agent.documents.replication.core.clock import CausalClock
+from agent.documents.replication.core.marks import ChangeMarks
 from agent.documents.replication.core.messages import SnapshotEnd
 from agent.documents.replication.core.partitions import qualify
 
@@ -70,6 +71,8 @@ class Position(Struct, frozen=True, array_like=True):
     """The wall time at which a snapshot was last installed."""
     collected: dict[str, int] = {}
     """By collection, the highest revision of a deletion whose tombstone has been removed."""
+    marks: ChangeMarks | None = None
+    """None after a commit of an earlier release, which may have changed anything."""
 
     def received(self) -> Clocks:
         return {**self.applied, **self.ahead} if self.ahead else self.applied

@@ -125,7 +125,7 @@ class Catalog:
         calls = PersonaCalls(self._routes, persona, b"", self._timeout_s)
         owners = [user, ""] if user else [""]
         try:
-            found = await asyncio.gather(*(read_character(calls, owner) for owner in owners))
+            found = await asyncio.gather(*(read_character(calls, owner, user) for owner in owners))
         except MsgspecError:  # written through the document API in another shape
             return None
         for owner, stored in zip(owners, found, strict=True):

@@ -71,6 +71,7 @@ def document_of(persona: str, user: str) -> str:
     return f"{PRIVATE}/{user}/{persona}" if user else f"{SHARED}/{persona}"
 
 
-async def read_character(calls: PersonaCalls, user: str) -> StoredCharacter | None:
-    """Raises ApiError."""
-    return await calls.document(StoredCharacter, document_of(calls.persona, user))
+async def read_character(calls: PersonaCalls, user: str, reader: str = "") -> StoredCharacter | None:
+    """The owner of the user `reader` serves a shared character, so that a popular one does not load its own. Raises ApiError."""
+    near = {"near": reader} if reader and not user else {}
+    return await calls.document(StoredCharacter, document_of(calls.persona, user), **near)

@@ -1,8 +1,9 @@
-"""Keeps the words and vectors of the users who have very many memories, so that a recall by text reads only what has changed since.
+"""Keeps the words and vectors of active users' memories, and of the lore, so that a recall by text reads only what has changed since.
 
 Use it on the storage thread. An entry belongs to one `Replica` object, which a failed batch or a new owner replaces.
 """
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
@@ -13,7 +14,9 @@ from agent.documents.keys import DocumentKey
 from agent.roleplay.chat.indexes import memory_model
 from agent.roleplay.chat.personas import ids
 
-ROWS_MIN: Final = 2000
+ENTRY_BYTES: Final = 1500
+CHANGE_BYTES: Final = 250
+"""Beside the data of their rows."""
 CHANGES_MAX: Final = 500
 """After this many, the rows are read again."""
 
@@ -42,55 +45,75 @@ class CachedRows:
     """None while they are being read."""
     changes: dict[str, Row | None] = field(default_factory=dict)
     """By document, the rows that have been written or removed since the reading began."""
+    size: int = ENTRY_BYTES
 
 
 class MemoryCache:
     def __init__(self) -> None:
-        self._entries: dict[Scope, CachedRows] = {}
+        self._entries: OrderedDict[Scope, CachedRows] = OrderedDict()
         """The most recently used is last."""
-
-    def __contains__(self, scope: Scope) -> bool:
-        """Any thread may ask."""
-        return scope in self._entries
+        self._scopes: dict[tuple[int, str], set[Scope]] = {}
+        """By partition and persona."""
+        self._size = 0
 
     def track(self, replica: Replica, scope: Scope) -> CachedRows:
         """The scope's entry, which may be new."""
-        cached = self._entries.pop(scope, None)
-        if cached is None or cached.replica is not replica:
-            cached = CachedRows(replica)
-        self._entries[scope] = cached
-        return cached
+        if scope in self._entries and self._entries[scope].replica is not replica:
+            self._drop(scope)
+        if scope not in self._entries:
+            self._entries[scope] = CachedRows(replica)
+            self._scopes.setdefault((replica.partition, scope.persona), set()).add(scope)
+            self._size += ENTRY_BYTES
+        self._entries.move_to_end(scope)
+        return self._entries[scope]
 
     def fill(self, scope: Scope, cached: CachedRows, packed: Packed, capacity: int) -> None:
         """`packed` must have been read after `track` returned the entry. `capacity` bounds the bytes of all entries."""
-        if self._entries.get(scope) is not cached:
+        if self._entries.get(scope) is not cached or cached.packed is not None:
             return
         cached.packed = packed
-        if len(packed.rows) < ROWS_MIN:
-            del self._entries[scope]
-        while sum(entry.packed.size for entry in self._entries.values() if entry.packed is not None) > capacity:
-            del self._entries[next(iter(self._entries))]
+        self._grow(cached, packed.size)
+        if cached.size > capacity:
+            self._drop(scope)
+        while self._size > capacity:
+            self._drop(next(iter(self._entries)))
 
     def on_update(self, replica: Replica, key: DocumentKey, document: Document) -> None:
-        entries = {scope: cached for scope, cached in self._entries.items() if cached.replica is replica}
-        if not entries:
-            return
         persona = ids.parse(key.id).persona
+        scopes = self._scopes.get((replica.partition, persona))
+        if not scopes:
+            return
         memory = next((stored.memory for stored in memory_model.read(key, document)), None)
-        for scope, cached in entries.items():
+        for scope in list(scopes):
+            cached = self._entries[scope]
             if memory is not None and scope == Scope(persona, memory.user or ""):
                 term = memory_model.text_term(persona, memory)
-                cached.changes[key.id] = term.key, key.id, term.data
+                self._note_change(scope, key.id, (term.key, key.id, term.data))
             elif cached.packed is None or key.id in cached.packed.rows or key.id in cached.changes:
-                cached.changes[key.id] = None  # every change removes the memory's vectors
-            self._drop_if_outdated(scope, cached)
+                self._note_change(scope, key.id, None)  # every change removes the memory's vectors
 
     def on_embedded(self, replica: Replica, scope: Scope, key: DocumentKey, records: bytes) -> None:
         cached = self._entries.get(scope)
         if cached is not None and cached.replica is replica:
-            cached.changes[key.id] = b"", key.id, records
-            self._drop_if_outdated(scope, cached)
+            self._note_change(scope, key.id, (b"", key.id, records))
 
-    def _drop_if_outdated(self, scope: Scope, cached: CachedRows) -> None:
-        if len(cached.changes) > CHANGES_MAX:
-            del self._entries[scope]
+    def _note_change(self, scope: Scope, name: str, row: Row | None) -> None:
+        """The changes may at most double an entry, so that the capacity holds roughly between two fills."""
+        cached = self._entries[scope]
+        cached.changes[name] = row
+        self._grow(cached, CHANGE_BYTES + (len(row[2]) if row else 0))
+        has_doubled = cached.packed is not None and cached.size > 2 * (ENTRY_BYTES + cached.packed.size)
+        if has_doubled or len(cached.changes) > CHANGES_MAX:
+            self._drop(scope)
+
+    def _grow(self, cached: CachedRows, size: int) -> None:
+        cached.size += size
+        self._size += size
+
+    def _drop(self, scope: Scope) -> None:
+        cached = self._entries.pop(scope)
+        self._size -= cached.size
+        place = cached.replica.partition, scope.persona
+        self._scopes[place].remove(scope)
+        if not self._scopes[place]:
+            del self._scopes[place]

@@ -1,7 +1,7 @@
 """Recall by text and by metadata: a scan of one index row for each of the user's memories, which holds its terms.
 
-Most users have few memories, so the scan is short, and a write adds one row instead of one for each word. For the others,
-`memory_cache` keeps the rows as `PackedRows`. A query then sorts nothing but its own matches.
+A write therefore adds one row instead of one for each word. `memory_cache` keeps the rows as `PackedRows`, so a query sorts nothing but
+its own matches.
 """
 
 from collections.abc import Iterable, Mapping
@@ -114,13 +114,6 @@ class MemoryScan:
         self._keys.append((packed.keys if is_whole else packed.keys[is_kept]).tobytes())
         self.names += packed.names if is_whole else compress(packed.names, is_kept.tolist())
         return self.add([[row for row in changes.values() if row is not None]])
-
-    def include(self, other: MemoryScan) -> None:
-        self._found += [found + (len(self.names) << 32) for found in other._found]
-        self._lengths += other._lengths
-        self._traits += other._traits
-        self._keys += other._keys
-        self.names += other.names
 
     def passing(self) -> Array:
         """Whether each row has all terms of the filter, and no excluded one."""

@@ -112,6 +112,7 @@ def store_memory(replica: Replica, persona: str, key: DocumentKey, user: str | N
     term = Term(_memories_name(persona), user_key(user), records)
     terms.remove(replica, key, term.name, [term.key])
     terms.exchange(replica, key, [], [term])
+    replica.mark_for_other_owners(key)
 
 
 def memory_pages(rows: Rows, model: Model, persona: str, user: str) -> Iterator[list[Row]]:

@@ -3,7 +3,6 @@
 import asyncio
 import sys
 import time
-from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from importlib import import_module
@@ -16,18 +15,19 @@ from msgspec.structs import replace
 from agent.core.clocks.vector import merge
 from agent.documents.interface import terms
 from agent.documents.interface.jobs import Replica
-from agent.documents.interface.owners import Operation
+from agent.documents.interface.owners import Operation, read_positions
 from agent.documents.interface.scans import Reader, Row, Scanner
 from agent.documents.interface.service import Changed, DocumentService, State, Versioned
 from agent.documents.interface.terms import backfill
 from agent.documents.keys import DocumentKey
 from agent.documents.search.meaning import Meaning, MeaningOf
 from agent.documents.search.words import query_words
-from agent.roleplay.chat.indexes import memory_cache, memory_model, vector_rows
+from agent.roleplay.chat.indexes import memory_model, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import CachedRows, MemoryCache, Packed, Scope
 from agent.roleplay.chat.indexes.memory_model import Memory, StoredMemory
 from agent.roleplay.chat.indexes.persona_index import persona_index
 from agent.roleplay.chat.indexes.ranking import Ranking
+from agent.roleplay.chat.memories.lore_copies import LoreCopies, LoreCopy
 from agent.roleplay.chat.memories.writes import key_for_user, read_stored
 from agent.roleplay.chat.personas import feelings, ids
 from agent.roleplay.chat.personas.context_model import ContextQuery
@@ -35,7 +35,7 @@ from agent.roleplay.chat.personas.feelings import FeelingsCache
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION, PINNED, Filter, RecallQuery
 from agent.roleplay.chat.personas.stories import MEMORY_KEY
-from agent.roleplay.chat.scoring.topics import topics_of
+from agent.roleplay.chat.scoring.topics import Topic, topics_of
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.user_key import MANAGER_USER
 
@@ -94,70 +94,45 @@ class EmptyScopes:
 
 
 class IndexScans:
-    """Scans the index rows of memories for a recall by text or metadata: in the store, or in the `memory_cache` if a user has very many."""
+    """Scans the index rows of memories for a recall by text or metadata: through the `memory_cache`, in the user's own partition."""
 
     def __init__(self, requests: ChatRequests, scanner: Scanner) -> None:
         self._service = requests.service
         self._scanner = scanner
-        self._capacity = requests.config.search_cache // 2
+        self._capacity = requests.config.search_cache * 3 // 8
 
     @property
     def _cache(self) -> MemoryCache:
         return persona_index(self._service.index_of(COLLECTION)).memory_cache
 
-    async def run(self, persona: str, user: str, partitions: list[int], new_scan: Callable[[], MemoryScan]) -> list[MemoryScan]:
-        """`user` is empty for the lore. The index must be complete."""
-
-        def scan(reader: Reader) -> MemoryScan:
-            return new_scan().add(_pages(reader, persona, user))
-
-        home = ids.home_partition(user or persona)
-        if home not in partitions:
-            return await self._scanner.run(partitions, scan)
-        scope = Scope(persona, user)
-        if scope in self._cache:
-            others = [partition for partition in partitions if partition != home]
-            scans = await self._scanner.run(others, scan) if others else []
-            return [*scans, await self._scan_cached(home, scope, new_scan())]
-        scans = await self._scanner.run(partitions, scan)
-        if sum(len(one.names) for one in scans) >= memory_cache.ROWS_MIN:
-            await self._service.on_replica(home, lambda replica: self._cache.track(replica, scope))
-        return scans
-
-    async def similarities(self, persona: str, user: str, partitions: list[int], meaning: Meaning, count: int) -> list[dict[str, float]]:
-        """For each topic, the similarities of the `count` nearest memories, by document. Call it after `run`."""
-        from agent.roleplay.chat.memories.similarity import PackedVectors, by_meaning
-
-        by_server = []
-        home = ids.home_partition(user or persona)
-        if home in partitions and Scope(persona, user) in self._cache:
-            model = meaning.model
-            packed, changes = await self._cached(
-                home,
-                Scope(persona, user, model.tag),
-                lambda reader: PackedVectors(model, vector_rows.memory_pages(reader, model, persona, user)),
-            )
-            by_server.append(await asyncio.to_thread(packed.by_meaning, changes, meaning, count))
-            partitions = [partition for partition in partitions if partition != home]
-        if partitions:
-            scan = partial(by_meaning, persona=persona, user=user, meaning=meaning, count=count)
-            by_server += await self._scanner.run(partitions, scan)
-        return [dict(ChainMap(*by_topic)) for by_topic in zip(*by_server, strict=True)]
-
-    async def _scan_cached(self, partition: int, scope: Scope, scan: MemoryScan) -> MemoryScan:
+    async def run(self, scope: Scope, scan: MemoryScan) -> MemoryScan:
+        """The index must be complete."""
         from agent.roleplay.chat.indexes.text_search import PackedRows
 
-        packed, changes = await self._cached(partition, scope, lambda reader: PackedRows(_pages(reader, scope.persona, scope.user)))
-        return await asyncio.to_thread(scan.add_packed, packed, changes)
+        packed, changes = await self._cached(scope, lambda reader: PackedRows(_pages(reader, scope.persona, scope.user)))
+        return await asyncio.to_thread(scan.add_packed, packed, changes) if packed.rows or changes else scan
 
-    async def _cached[P: Packed](self, partition: int, scope: Scope, read: Callable[[Reader], P]) -> tuple[P, dict[str, Row | None]]:
+    async def similarities(self, persona: str, user: str, meaning: Meaning, count: int) -> list[dict[str, float]]:
+        """For each topic, the similarities of the `count` nearest memories, by document."""
+        from agent.roleplay.chat.memories.similarity import PackedVectors
+
+        def read(reader: Reader) -> PackedVectors:
+            return PackedVectors(meaning.model, vector_rows.memory_pages(reader, meaning.model, persona, user))
+
+        packed, changes = await self._cached(Scope(persona, user, meaning.model.tag), read)
+        return await asyncio.to_thread(packed.by_meaning, changes, meaning, count)
+
+    async def _cached[P: Packed](self, scope: Scope, read: Callable[[Reader], P]) -> tuple[P, dict[str, Row | None]]:
         """The scope's rows, and the changes since they were read."""
+        partition = ids.home_partition(scope.user or scope.persona)
+        state = self._service.state
+        may_be_behind = not state.is_open or self._service.is_cut_off or state.positions[partition].inbox_start > 0
 
         def look_up(replica: Replica) -> tuple[CachedRows, Packed | None, dict[str, Row | None]]:
             cached = self._cache.track(replica, scope)
             return cached, cached.packed, dict(cached.changes)
 
-        cached, packed, changes = await self._service.on_replica(partition, look_up, fresh=True)
+        cached, packed, changes = await self._service.on_replica(partition, look_up, fresh=may_be_behind)
         if packed is not None:
             return cast(P, packed), changes
         (fresh,) = await self._scanner.run([partition], read)
@@ -203,6 +178,7 @@ class Candidates(NamedTuple):
     """The documents of the pinned memories, the most relevant first."""
 
 
+_INDEX_BUILDING: Final = "the index of the memories' words is still being built"
 _NO_MEMORIES: Final = Candidates([], {})
 _RECALL: Final = Operation("memories.recall", PartQuery, RecallPart)
 
@@ -259,7 +235,8 @@ class Recall:
         self._scanner = scanner
         self._index_scans = IndexScans(requests, scanner)
         self._empty = EmptyScopes(requests.service)
-        self._feelings = FeelingsCache(requests.service)
+        self._feelings = FeelingsCache(requests.service, requests.forwarder)
+        self._lore = LoreCopies(requests, scanner, self._read_lore)
         self._qdrant = qdrant
         requests.forwarder.handle(_RECALL, self._part)
 
@@ -284,7 +261,7 @@ class Recall:
         users = [LORE] if query.shared or query.user == MANAGER_USER else [query.user, LORE]
         whole = PartQuery(persona, users, b"", limit, time.time(), query.query, {}, is_for_prompt=True, meaning=meaning)
         while limit:
-            found = await self._gather(whole, deadline)
+            found = await self._gather_for_prompt(whole, deadline)
             foreign = [one for one in found.memories + found.pins if not query.includes_memory(one.metadata)]
             others = {str((one.metadata or {})[MEMORY_KEY]) for one in foreign}
             if others.issubset(whole.other_stories):
@@ -297,6 +274,24 @@ class Recall:
         partitions = {ids.home_partition(user or whole.persona) for user in whole.users}
         parts = await self._requests.gather(partitions, _RECALL, lambda share: replace(whole, partitions=share), deadline)
         return _merged(parts, whole)
+
+    async def _gather_for_prompt(self, whole: PartQuery, deadline: float) -> RecallPart:
+        """Use this owner's copy of the lore, if it has a current one."""
+        is_remote = await read_positions(self._service, ids.home_partition(whole.persona))
+        lore = self._lore.get(whole.persona, whole.meaning.model if whole.meaning else None) if is_remote else None
+        if lore is None:
+            return await self._gather(whole, deadline)
+        felt = await self._feelings.of_other_owner(whole.persona, deadline)
+        own = await self._gather(replace(whole, users=[user for user in whole.users if user != LORE]), deadline)
+        ranking = Ranking(whole.persona, LORE, whole.now, self._config.half_life)
+        shared = await asyncio.to_thread(_recall_from_copy, lore, ranking, whole) if lore.memories else RecallPart([], {})
+        return _merged([own, replace(shared, mood=felt.mood(whole.now))], whole)
+
+    async def _read_lore(self, persona: str) -> list[StoredMemory] | None:
+        partitions = [ids.home_partition(persona)]
+        if not await self._is_indexed(partitions):
+            raise ApiError(503, "index_building", _INDEX_BUILDING, NO)
+        return await self._read_all(Ranking(persona, LORE, time.time(), self._config.half_life), partitions)
 
     async def _part(self, query: PartQuery, peer: str) -> RecallPart:
         part = await self._memories_here(query)
@@ -368,66 +363,38 @@ class Recall:
         return Candidates([rank.document for ranks in by_server for rank in ranks], {})
 
     async def _scan_candidates(self, ranking: Ranking, query: PartQuery, *, is_indexed: bool) -> Candidates:
-        await import_scoring()
-        from agent.documents.search.relevance import best_first
-        from agent.roleplay.chat.indexes.text_search import MemoryScan
-
-        topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
-        words = [word for topic in topics for word in topic.words] or query_words(query.text or "")
-        excluded = [memory_model.filter_hashes({MEMORY_KEY: story})[0] for story in query.other_stories]
-        new_scan = partial(MemoryScan, words, memory_model.filter_hashes(query.where), excluded)
-        count = query.limit * COMBINED_CANDIDATES if query.vector and words else query.limit
-
-        unindexed = []
-        by_server = []
-        if is_indexed:
-            by_server = await self._index_scans.run(ranking.persona, ranking.user, query.partitions, new_scan)
-        else:
-            unindexed = await self._read_all(ranking, query.partitions)
-        if not unindexed and not any(scan.names for scan in by_server):
+        if ids.home_partition(ranking.user or ranking.persona) not in query.partitions:
             return _NO_MEMORIES
-        similarities = await self._similarities(ranking, query)
-
-        def choose() -> tuple[Candidates, set[str] | None]:
-            """Also returns the documents that pass the filter, if there is one."""
-            scan = new_scan().add([[_index_row(ranking.persona, stored) for stored in unindexed]])
-            for other in by_server:
-                scan.include(other)
-            if query.text is None:
-                scores = scan.ranks(ranking)
-            elif query.is_for_prompt:
-                scores = scan.prompt_scores(ranking, topics, similarities)
-            else:
-                scores = scan.search_scores(similarities)
-            passes = scan.passing()
-            best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
-            passing = set(compress(scan.names, passes)) if query.where else None
-            text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
-            pins = tuple(scan.names[row] for row in scan.pinned(scores)) if query.is_for_prompt else ()
-            return Candidates(list(best), text_scores, pins), passing
-
-        candidates, passing = await asyncio.to_thread(choose)
+        await import_scoring()
+        topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
+        scan = _new_scan(query, topics)
+        if is_indexed:
+            await self._index_scans.run(Scope(ranking.persona, ranking.user), scan)
+        elif (unindexed := await self._read_all(ranking, query.partitions)) is not None:
+            await asyncio.to_thread(lambda: scan.add([[_index_row(ranking.persona, stored) for stored in unindexed]]))
+        else:
+            raise ApiError(503, "index_building", _INDEX_BUILDING, NO)
+        if not scan.names:
+            return _NO_MEMORIES
+        similarities = []
+        if query.meaning is not None:
+            similarities = await self._index_scans.similarities(ranking.persona, ranking.user, query.meaning, _similar_count(query))
+        count = query.limit * COMBINED_CANDIDATES if query.vector and query_words(query.text or "") else query.limit
+        candidates, passing = await asyncio.to_thread(_choose, scan, ranking, query, topics, similarities, count)
         if query.vector:
             candidates.documents.extend(await self._nearest(ranking, query, count, passing))
         return candidates
-
-    async def _similarities(self, ranking: Ranking, query: PartQuery) -> list[dict[str, float]]:
-        """For each topic of the text, by document."""
-        if query.meaning is None:
-            return []
-        count = SIMILAR_FILTERED if query.where or query.other_stories else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
-        return await self._index_scans.similarities(ranking.persona, ranking.user, query.partitions, query.meaning, count)
 
     async def _is_indexed(self, partitions: list[int]) -> bool:
         """False while the index is being built."""
         return await self._service.on_replicas(partitions, lambda replicas: not backfill.pending(replicas, COLLECTION))
 
-    async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory]:
-        """Finds them by their ranking terms, which a new index leaves as they are."""
+    async def _read_all(self, ranking: Ranking, partitions: list[int]) -> list[StoredMemory] | None:
+        """Finds them by their ranking terms, which a new index leaves as they are. None if there are too many."""
         by_server = await self._scanner.run(partitions, partial(ranking.select, count=UNINDEXED_MAX + 1))
         keys = [DocumentKey(COLLECTION, rank.document) for ranks in by_server for rank in ranks]
         if len(keys) > UNINDEXED_MAX:
-            raise ApiError(503, "index_building", "the index of the memories' words is still being built", NO)
+            return None
         read = await self._service.inspect_each(keys, read_stored, if_damaged=lambda _: [])
         return [stored for found in read.value for stored in found]
 
@@ -444,6 +411,51 @@ class Recall:
 
         by_server = await self._scanner.run(query.partitions, scan, slow=True)
         return [name for names in by_server for name in names]
+
+
+def _new_scan(query: PartQuery, topics: list[Topic]) -> MemoryScan:
+    from agent.roleplay.chat.indexes.text_search import MemoryScan
+
+    words = [word for topic in topics for word in topic.words] or query_words(query.text or "")
+    excluded = [memory_model.filter_hashes({MEMORY_KEY: story})[0] for story in query.other_stories]
+    return MemoryScan(words, memory_model.filter_hashes(query.where), excluded)
+
+
+def _similar_count(query: PartQuery) -> int:
+    return SIMILAR_FILTERED if query.where or query.other_stories else max(query.limit * COMBINED_CANDIDATES, SIMILAR_MIN)
+
+
+def _choose(
+    scan: MemoryScan, ranking: Ranking, query: PartQuery, topics: list[Topic], similarities: list[dict[str, float]], count: int
+) -> tuple[Candidates, set[str] | None]:
+    """Also returns the documents that pass the filter, if there is one. It blocks."""
+    from agent.documents.search.relevance import best_first
+
+    if query.text is None:
+        scores = scan.ranks(ranking)
+    elif query.is_for_prompt:
+        scores = scan.prompt_scores(ranking, topics, similarities)
+    else:
+        scores = scan.search_scores(similarities)
+    passes = scan.passing()
+    best = {scan.names[row]: float(scores[row]) for row in best_first(scores * passes, count)}
+    passing = set(compress(scan.names, passes)) if query.where else None
+    text_scores = dict(zip(scan.names, scores.tolist(), strict=True)) if query.vector else best
+    pins = tuple(scan.names[row] for row in scan.pinned(scores)) if query.is_for_prompt else ()
+    return Candidates(list(best), text_scores, pins), passing
+
+
+def _recall_from_copy(lore: LoreCopy, ranking: Ranking, query: PartQuery) -> RecallPart:
+    """Return what the lore's owner would for a prompt. It blocks."""
+    topics = topics_of(query.text or "")
+    scan = _new_scan(query, topics).add_packed(lore.words, {})
+    similarities = []
+    if query.meaning is not None and lore.vectors is not None:
+        similarities = lore.vectors.by_meaning({}, query.meaning, _similar_count(query))
+    candidates, _ = _choose(scan, ranking, query, topics, similarities, query.limit)
+    scored = {name: replace(lore.memories[name], score=score) for name, score in candidates.text_scores.items() if score}
+    pins = [lore.memories[name] for name in candidates.pins]
+    return RecallPart(list(scored.values()), {}, pins[:PINS_MAX], len(pins[PINS_MAX:]))
 
 
 def _by_text(memories: list[StoredMemory], text_scores: dict[str, float], vector: bytes) -> list[Memory]:

@@ -11,7 +11,6 @@ from agent.documents.interface.scans import Reader, Row
 from agent.documents.search import vectors
 from agent.documents.search.meaning import Meaning, Model
 from agent.documents.search.relevance import Array, numpy
-from agent.roleplay.chat.indexes import vector_rows
 from agent.roleplay.chat.indexes.memory_model import user_key, vectors_name
 
 PAGE_BYTES: Final = 512 * 1024
@@ -39,14 +38,6 @@ def nearest(reader: Reader, persona: str, user: str, query: bytes, count: int, a
     return list(_scan(wanted, layout, vectors.cosines, [unit], count)[0])
 
 
-def by_meaning(reader: Reader, persona: str, user: str, meaning: Meaning, count: int) -> list[dict[str, float]]:
-    """For each topic, the similarities of the nearest memories, by document. `user` is empty for the lore."""
-    model = meaning.model
-    pages = vector_rows.memory_pages(reader, model, persona, user)
-    compare = partial(vectors.similarities, model)
-    return _scan(pages, vectors.layout(model), compare, vectors.queries_of(meaning), count)
-
-
 class PackedVectors:
     """The embedder's vectors of one user's memories, for `memory_cache`. Immutable, so any thread may search it."""
 
@@ -56,13 +47,13 @@ class PackedVectors:
         self.rows = {name: number for number, name in enumerate(self._names)}
         records = vectors.unpack(model, [data for _, _, data in rows]).copy()
         sizes = [len(data) // records.itemsize for _, _, data in rows]
-        records["fingerprint"] = numpy.arange(len(rows)).repeat(sizes)
+        records["fingerprint"] = numpy.arange(len(rows)).repeat(numpy.array(sizes, int))
         self._block = vectors.Block(records)
         self._block.prepare()
         self.size: int = records.nbytes * 9 // 8 + _BYTES_PER_ROW * len(rows)
 
     def by_meaning(self, changes: Mapping[str, Row | None], meaning: Meaning, count: int) -> list[dict[str, float]]:
-        """Like the function of this name. `changes` replace or remove rows."""
+        """For each topic, the similarities of the nearest memories, by document. `changes` replace or remove rows."""
         model = meaning.model
         queries = vectors.queries_of(meaning)
         compare = partial(vectors.similarities, model)

@@ -17,6 +17,7 @@ from agent.documents.crdt.document import Document
 from agent.documents.crdt.editor import Editor
 from agent.documents.crdt.entries import Entry, Kind
 from agent.documents.crdt.render import Renderer
+from agent.documents.interface.owners import Fetched, Forwarder, Operation, RemoteCache, settled_commit
 from agent.documents.interface.service import Changed, DocumentService, State
 from agent.documents.keys import DocumentKey
 from agent.roleplay.chat.personas import ids
@@ -25,6 +26,8 @@ from agent.roleplay.chat.personas.model import COLLECTION
 FADED: Final = 0.005
 """A smaller rest of a fading emotion counts as nothing."""
 CACHED_MAX: Final = 20_000
+SHARED_BYTES_MAX: Final = 2 * 1024 * 1024
+EMOTION_BYTES: Final = 200
 type Values = dict[str, float]
 
 
@@ -53,7 +56,13 @@ class Feelings(NamedTuple):
         return added(self.lasting, *rests)
 
 
+class _Shared(NamedTuple):
+    feelings: Feelings
+    commit: int
+
+
 _NOTHING: Final = Feelings({}, {}, {})
+_FETCH: Final = Operation("personas.mood", str, _Shared)
 
 
 def added(*moods: Mapping[str, float]) -> Values:
@@ -132,11 +141,28 @@ def add_fading(editor: Editor, user: str, changes: Values, half_life_s: float, n
 class FeelingsCache:
     """Spares a turn the reads of two documents that rarely change."""
 
-    def __init__(self, service: DocumentService) -> None:
+    def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
         self._service = service
+        self._forwarder = forwarder
+        self._remote: RemoteCache[Feelings] = RemoteCache(service, SHARED_BYTES_MAX)
         self._known: FIFOCache[DocumentKey, list[Feelings]] = FIFOCache(CACHED_MAX)
         """A list is empty during its read. A write in between has removed it from here."""
         service.change_listeners.append(self._on_commit)
+        forwarder.handle(_FETCH, self._read_shared)
+
+    async def of_other_owner(self, persona: str, deadline: float) -> Feelings:
+        """The shared mood. Call `read_positions` first."""
+        key = key_of(persona, "")
+
+        async def fetch() -> Fetched[Feelings]:
+            felt, commit = await self._forwarder.call(key.partition, _FETCH, persona, deadline)
+            return Fetched(felt, commit, EMOTION_BYTES * (len(felt.lasting) + len(felt.fading)))
+
+        return self._remote.get(key) or await self._remote.fill(key, fetch)
+
+    async def _read_shared(self, persona: str, peer: str) -> _Shared:
+        commit = await settled_commit(self._service, key_of(persona, ""))
+        return _Shared(await self.get(persona, ""), commit)
 
     async def get(self, persona: str, user: str) -> Feelings:
         """Raises NotOwnerError for another owner's."""

@@ -92,10 +92,10 @@ class PersonaCalls:
     def zone_parameter(self) -> dict[str, str]:
         return {"time_zone": self.time_zone} if self.time_zone else {}
 
-    async def document[T](self, kind: type[T], name: str) -> T | None:
+    async def document[T](self, kind: type[T], name: str, **parameters: str) -> T | None:
         """Read `COLLECTION/ID`. Raises MsgspecError if the document API has written it in another shape."""
         try:
-            found = decode(await self.call("documents.get", name=name), type=_Document)
+            found = decode(await self.call("documents.get", name=name, **parameters), type=_Document)
         except ApiError as error:
             if error.code == "document_not_found":
                 return None

@@ -14,7 +14,7 @@ STAGED = StagedSnapshot(SnapshotEnd(9, 3, {}, 0), [1, 2], 5, {}, 7.0)
 @pytest.mark.parametrize(
     ("value", "stored"),
     [
-        (Position(), [1, "", 0, 0, 0, {}, {}, 0, [], {}, [], {}, 0.0, {}]),
+        (Position(), [1, "", 0, 0, 0, {}, {}, 0, [], {}, [], {}, 0.0, {}, None]),
         (IndexState("by-name"), ["by-name", 0]),
         (STAGED, [[4, 9, 3, {}, 0, {}], [1, 2], 5, {}, 7.0, False, 0]),
     ],

@@ -285,7 +285,6 @@ def test_removing_one_text_takes_its_words_and_keeps_the_rest_of_the_index(tmp_p
 
 
 def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
-    monkeypatch.setattr(memory_cache, "ROWS_MIN", 3)
     monkeypatch.setattr(memory_cache, "CHANGES_MAX", 7)
     random, nouns = Random(1), ["wolf", "ale", "sword", "moon", "oak"]
     reads = []
@@ -313,7 +312,7 @@ def test_cached_memories_are_recalled_like_stored_ones(tmp_path, monkeypatch):
                     await chats.personas.remember(call("mira", id=name, user="ann" if number % 5 else "bob", **fields))
                 query = {"query": random.choice(nouns), "where": random.choice([{}, {"kind": 1}])}
                 with monkeypatch.context() as patch:
-                    patch.setattr(memory_cache.MemoryCache, "__contains__", lambda *_: False)
+                    patch.setattr(recall_module.IndexScans, "_cache", memory_cache.MemoryCache())
                     stored = await recall(**query)
                 with monkeypatch.context() as patch:
                     patch.setattr(recall_module, "_pages", count_pages)

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from agent.roleplay.chat.indexes.memory_cache import ROWS_MIN
+from agent.documents.search.vectors import SKETCHED_RECORDS_MIN
 from agent.roleplay.chat.memory_page.api import LISTED_MAX
 from pilotfish import Sidecar
 from tests.harness.agent import AgentProcess
@@ -53,8 +53,8 @@ def test_cached_vectors_follow_new_changed_and_forgotten_memories(tmp_path):
 
         mira.remember(CHANGE, user="ann", id="ann/home")
         mira.remember("Has a rabbit", user="bob")
-        remember_many(mira, ROWS_MIN + 100)
-        assert [recalled() for _ in range(3)] == [[CHANGE]] * 3  # from the store, while the cache fills, and from the cache
+        remember_many(mira, SKETCHED_RECORDS_MIN + 50)
+        assert [recalled() for _ in range(3)] == [[CHANGE]] * 3  # while the cache fills, and from it
         assert recalled("Which pet?") == []
         mira.remember("Has a hound", user="ann")
         assert recalled("Which pet?") == ["Has a hound"]
