@@ -68,6 +68,8 @@ class Write(NamedTuple):
     """Entries that are gone here, and that the change removes at other replicas."""
     is_urgent: bool = False
     """A user's first token waits for it, so it does not wait for other writes to share its commit."""
+    can_wait: bool = False
+    """No user is waiting to see it, so on a crowded owner it joins the next write's commit."""
 
     def guarded_by(self, guard: Callable[[Replica], None] | None) -> Write:
         """The write with a further guard."""

@@ -144,6 +144,8 @@ class DocumentService:
         """Set if this cluster is a cell."""
         self.writes_before_move: Callable[[DocumentKey], list[Write]] = lambda key: []
         """Returns the writes that store what a document has only in memory, before it leaves the cell."""
+        self.is_crowded: Callable[[], bool] = lambda: False
+        """Whether so many users are active that another write will come soon. Only then does anything wait to share a commit."""
         self.log = log
         self._loop = asyncio.get_running_loop()
         self._verify_deadline = self._loop.time() + VERIFY_ID_S
@@ -244,11 +246,16 @@ class DocumentService:
         *,
         fresh: bool = False,
         is_urgent: bool = False,
+        can_wait: bool = False,
     ) -> asyncio.Future[T]:
-        """Run a job on the storage thread."""
+        """Run a job on the storage thread. `Write` explains the last two options."""
         if self.is_leaving:
             raise NotOwnerError
-        return self.worker.submit(lambda: run(self.worker.engine.store.replica(partition)), phase, need, fresh=fresh, is_urgent=is_urgent)
+
+        def job() -> T:
+            return run(self.worker.engine.store.replica(partition))
+
+        return self.worker.submit(job, phase, need, fresh=fresh, is_urgent=is_urgent, is_deferred=can_wait and self.is_crowded())
 
     def on_replicas[T](
         self,
@@ -325,18 +332,26 @@ class DocumentService:
         need = Need(key, write.selection, write.request) if key.id else None
         while True:
             try:
-                return await self._submit_edit(key, edit, need, partition, write.subject, is_urgent=write.is_urgent)
+                return await self._submit_edit(
+                    key, edit, need, partition, write.subject, is_urgent=write.is_urgent, can_wait=write.can_wait
+                )
             except ApiError as error:
                 if error.code != _BEING_DELETED or self._loop.time() > deadline:
                     raise
             await asyncio.sleep(DELETION_POLL_S)
 
     async def transact(
-        self, key: DocumentKey, edit: Callable[[Replica], Change], need: Need | list[Need] | None, partition: int | None = None
+        self,
+        key: DocumentKey,
+        edit: Callable[[Replica], Change],
+        need: Need | list[Need] | None,
+        partition: int | None = None,
+        *,
+        can_wait: bool = False,
     ) -> Versioned[None]:
         """Commit the writes that `edit` makes to one collection in the key's partition. It returns the last change."""
         await self.wait_verified()
-        return await self._submit_edit(key, edit, need, partition)
+        return await self._submit_edit(key, edit, need, partition, can_wait=can_wait)
 
     def _submit_edit(
         self,
@@ -347,12 +362,14 @@ class DocumentService:
         subject: str = "",
         *,
         is_urgent: bool = False,
+        can_wait: bool = False,
     ) -> asyncio.Future[Versioned[None]]:
         if self.residency is not None:
             edit = partial(_edit_at_home, self.residency, key, subject, edit)
         if partition is None:
             partition = key.partition
-        return self.on_replica(partition, partial(_run_edit, key, edit), Phase.WRITE, need, fresh=True, is_urgent=is_urgent)
+        run = partial(_run_edit, key, edit)
+        return self.on_replica(partition, run, Phase.WRITE, need, fresh=True, is_urgent=is_urgent, can_wait=can_wait)
 
     async def wait_verified(self) -> None:
         """After a restart, wait up to two seconds for peers to confirm this replica's ID. Call before a write."""

@@ -24,6 +24,7 @@ from agent.documents.replication.core.partitions import partition_of
 from agent.documents.service import DocumentService
 from agent.documents.status import Status
 from agent.documents.store import RECOVERING
+from agent.documents.stored_names import MODEL_USAGE
 from agent.documents.subjects.revocation import guard_of
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
@@ -208,9 +209,10 @@ class Requests:
         unlimited: bool = False,
         is_conditional: bool = False,
         guard: Callable[[Replica], None] | None = None,
+        can_wait: bool = False,
     ) -> Response:
         """Commit an edit, and return the response's envelope. The options are those of `Write`."""
-        write = Write(edit, subject, selection=selection, unlimited=unlimited, guard=guard)
+        write = Write(edit, subject, selection=selection, unlimited=unlimited, guard=guard, can_wait=can_wait)
         return await self.commit(call, key, write, is_conditional=is_conditional)
 
     def _prepare(self, call: Call, key: DocumentKey, write: Write) -> Write:
@@ -228,8 +230,10 @@ class Requests:
             if write.edit is not Editor.delete:
                 tags["etag"] = _UNKNOWN_ETAG  # stays if an earlier attempt has made the edit
             write = write._replace(edit=partial(_edit_if_unchanged, write.edit, conditions, tags), selection=None)
-        write = self._prepare(call, key, write)
         is_conditional = is_conditional or bool(conditions)
+        can_wait = write.can_wait or key.collection == MODEL_USAGE
+        is_local = required.level in ("eventual", "causal") and not is_conditional
+        write = self._prepare(call, key, write)._replace(can_wait=can_wait and is_local)
         names_level = bool(call.plan.text("level")) or "max_staleness" in call.plan.parameters
         fallback = _level(call.plan, "fallback")
         floor = required.floor if names_level else fallback or "strong"

@@ -35,6 +35,9 @@ RETRY_S: Final = 1.0
 BUSY_SHARE_MAX: Final = 0.5
 """An owner that spends more of its time in commits, with their waits for a core or the database, makes no additional ones."""
 BUSY_WINDOW_S: Final = 0.25
+DEFERRED_S: Final = 0.1
+DEFERRED_MAX: Final = 32
+"""A deferred write joins the commit of the next document write. Without one, it waits this long, or until there are this many."""
 
 
 class Pacer:
@@ -132,6 +135,9 @@ class StorageWorker:
         """None only wakes the thread."""
         self._writes: deque[Job] = deque()
         self._streamed: deque[Job] = deque()
+        self._deferred: list[Job] = []
+        """Only the event loop sees these."""
+        self._deferred_timer: asyncio.TimerHandle | None = None
         self._last_write_at = 0.0
         self._pacer = Pacer()
         self._is_pacing = False
@@ -161,8 +167,9 @@ class StorageWorker:
         *,
         fresh: bool = False,
         is_urgent: bool = False,
+        is_deferred: bool = False,
     ) -> asyncio.Future[T]:
-        """The future resolves after the commit, or fails with ApiError or NotOwnerError."""
+        """The future resolves after the commit, or fails with ApiError or NotOwnerError. Writes with a `need` keep their order."""
         if self._stopping:
             raise ApiError(503, "stopped", "the agent is stopping", NO)
         if self.is_busy:
@@ -170,8 +177,31 @@ class StorageWorker:
         if refusal := self._health.refusal:
             raise ApiError(503, "storage_unavailable", f"document storage failed: {refusal}", NO)
         future: asyncio.Future[T] = self._loop.create_future()
-        self._enqueue(Job(run, phase, future, need, fresh, is_urgent=is_urgent))
+        job = Job(run, phase, future, need, fresh, is_urgent=is_urgent)
+        if is_deferred:
+            self._defer(job)
+        elif self._deferred and phase is Phase.WRITE and need is not None:
+            self._deferred.append(job)
+            self.release_deferred()
+        else:
+            self._enqueue(job)
         return future
+
+    def _defer(self, job: Job) -> None:
+        self._deferred.append(job)
+        if len(self._deferred) >= DEFERRED_MAX:
+            self.release_deferred()
+        elif self._deferred_timer is None:
+            self._deferred_timer = self._loop.call_later(DEFERRED_S, self.release_deferred)
+
+    def release_deferred(self) -> None:
+        """Hand the deferred writes to the storage thread together, so that one batch takes them all."""
+        if self._deferred_timer is not None:
+            self._deferred_timer.cancel()
+            self._deferred_timer = None
+        jobs, self._deferred = self._deferred, []
+        if jobs:
+            self._enqueue_writes(self._writes, jobs)
 
     def post(self, run: Callable[[], object], phase: Phase, streamed_bytes: int = 0) -> None:
         """Run a job without waiting for it."""
@@ -180,22 +210,27 @@ class StorageWorker:
     def _enqueue(self, job: Job) -> None:
         if job.phase is Phase.READ:
             self._reads.put(job)
-            return
+        else:
+            self._enqueue_writes(self._streamed if job.streamed_bytes else self._writes, [job])
+
+    def _enqueue_writes(self, queue: deque[Job], jobs: list[Job]) -> None:
+        """Only the last job may be urgent, or have a peer's changes."""
         self._last_write_at = time.monotonic()
-        queue = self._streamed if job.streamed_bytes else self._writes
-        queue.append(job)
+        queue.extend(jobs)
+        job = jobs[-1]
         if job.is_urgent:
             self._has_urgent_write = True
         if job.has_peer_changes:
             self._has_peer_changes = True
         skips_tick = job.is_urgent or job.has_peer_changes
-        if skips_tick or (len(queue) == 1 and not self._is_pacing):
+        if skips_tick or (len(queue) <= len(jobs) and not self._is_pacing):
             self._reads.put(None)
 
     def _wake(self) -> None:
         self.post(lambda: None, Phase.READ)
 
     async def stop(self) -> None:
+        self.release_deferred()
         self._stopping = True
         self._wake()
         await asyncio.to_thread(self._thread.join, 5.0)

@@ -122,6 +122,8 @@ class PartitionedReplicator(Replicator):
         self._archive_source = ArchiveSource(store.environment)
         self._mover = Mover(store)
         self.is_moving = False
+        self.is_crowded = False
+        """As of the last tick. The caller then runs `trim_logs` itself, in a commit that it shares."""
         self._heard_at: dict[str, float] = {}
         self._relayed: dict[str, dict[str, Progress]] = {}
         self._relayed_at = 0.0
@@ -247,7 +249,8 @@ class PartitionedReplicator(Replicator):
                 self._streams[number] = Streams(partition, self._snapshotting)
             if number in self._streams:
                 self._streams[number].tick(peers)
-        self._trim_logs(now)
+        if not self.is_crowded:
+            self.trim_logs()
         self._comparer.tick(self.roster, self.links, connected)
 
     def _archive_sources(self) -> list[str]:
@@ -255,8 +258,9 @@ class PartitionedReplicator(Replicator):
         sources = (known.progress.replica for known in self.roster.active() if is_source(known.progress))
         return [self.links[replica].names[0] for replica in sources if replica in self.links]
 
-    def _trim_logs(self, now: float) -> None:
+    def trim_logs(self) -> None:
         """The partitions take turns. A busy one is always due, so a fixed order would never reach the last ones."""
+        now = self._store.database.now()
         owned = self._store.owned
         self._trimmers = {number: trimmer for number, trimmer in self._trimmers.items() if owned.get(number) is trimmer.replica}
         for number in owned.keys() - self._trimmers.keys():

@@ -157,16 +157,20 @@ class Upkeep:
         leaders = network.leaders() if network is not None else set()
 
         awaits_seeds = self._awaits_seeds()
+        is_crowded = self.accepts_partitions and self._service.is_crowded()
 
         def tick() -> bool:
             replicator = self._engine.replicator
             replicator.awaits_seeds = awaits_seeds
+            replicator.is_crowded = is_crowded
             replicator.tick(connected, leaders)
             return replicator.needs_heartbeats
 
         # A leader's progress must be read after the beats that it echoes were received. Those arrive before the batch reads.
         self._needs_heartbeats = True  # if the batch fails
         self._needs_heartbeats = await self._worker.submit(tick, Phase.WRITE, fresh=0 in self._service.state.owned)
+        if is_crowded:
+            _leave_running(self._worker.submit(self._engine.replicator.trim_logs, Phase.WRITE, is_deferred=True))
 
     async def renew(self) -> None:
         """Renew this agent's lease, and hand the current leases to the replicator."""
@@ -205,7 +209,7 @@ class Upkeep:
         service.health.on_renewal("")
         if self._lease_job is None or self._lease_job.done():  # a long batch must not delay the next renewal
             self._lease_job = self._worker.submit(self._use_leases, Phase.WRITE, fresh=True)
-            self._lease_job.add_done_callback(lambda job: job.cancelled() or job.exception())
+            _leave_running(self._lease_job)
 
     def _on_rival(self, error: RefusedError) -> None:
         """A starting agent exits. One that has served keeps its proxy running, and takes a lease again when it can."""
@@ -401,6 +405,7 @@ class Upkeep:
         """Pass this agent's partitions to the others. Requests are then forwarded to them."""
         service = self._service
         self.accepts_partitions = False
+        self._worker.release_deferred()
         if not service.shares_partitions:
             return
         with suppress(ApiError):
@@ -448,6 +453,11 @@ class Upkeep:
         if self._keeper is not None:
             with suppress(TimeoutError):
                 await asyncio.wait_for(asyncio.to_thread(self._keeper.release), 2.0)
+
+
+def _leave_running(job: asyncio.Future[None]) -> None:
+    """The service logs its failure."""
+    job.add_done_callback(lambda _: job.cancelled() or job.exception())
 
 
 async def _repeat(work: Callable[[], Awaitable[None]], interval_s: float) -> None:

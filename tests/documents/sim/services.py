@@ -71,7 +71,7 @@ class SimulatedWorker:
         self.engine = Engine(environment, listener.on_received)
         self._task = self._loop.create_task(self._run_batches())
 
-    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False):
+    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False, is_deferred=False):
         job = Job(run, phase, self._loop.create_future(), need, fresh)
         due = self._loop.time()
         if need is not None:
@@ -79,6 +79,9 @@ class SimulatedWorker:
             due = self.stalled_until + self._delays.draw_s("job")
         self._loop.call_at(due, self._queue.put_nowait, job)
         return job.future
+
+    def release_deferred(self):
+        """No job is deferred here."""
 
     def post(self, run, phase, streamed_bytes=0):
         self._queue.put_nowait(Job(run, phase))

@@ -74,11 +74,11 @@ class ReplyApi:
             raise _not_found(key)
         return stored
 
-    async def _end(self, call: Call, reply: Reply, change: Change, *, may_withdraw: bool = False) -> Response:
+    async def _end(self, call: Call, reply: Reply, change: Change, *, may_withdraw: bool = False, can_wait: bool = False) -> Response:
         """Store the reply's end. If it had already ended, the response has that status."""
         key = reply.key
         with reply.ending(change):
-            written = await self._requests.write(call, key.document, reply.edit(change), "", key.selection(), unlimited=True)
+            written = await self._requests.commit(call, key.document, reply.as_write(change, can_wait=can_wait))
             stored = (await self._replies.load(key)).value
             reply.on_stored(stored)
         if stored is None and not may_withdraw:
@@ -120,7 +120,8 @@ class ReplyApi:
         if fitting.end is None and reply.is_streaming:
             return await self._acknowledge(call, reply)
         before = reply.stored
-        response = await self._end(call, reply, partial(reply_model.ended, last=fitting), may_withdraw=fitting.end == INTERRUPTED)
+        ended = partial(reply_model.ended, last=fitting)
+        response = await self._end(call, reply, ended, may_withdraw=fitting.end == INTERRUPTED, can_wait=fitting.end == COMPLETE)
         await self._charge_once(call, before, tokens.metadata or {})
         if fitting is not tokens:
             raise ApiError(413, "too_large", _TOO_LONG, UNKNOWN)

@@ -49,6 +49,8 @@ INTEREST_S: Final = 5.0
 """How long a reader, or another replica's request for tokens, counts as present."""
 CATCH_UP_S: Final = 1.0
 """How long a writer may take to send the tokens that it has gathered. After that, the reply goes on with the text that the owner has."""
+CROWD: Final = 24
+"""With replies streaming into this many conversations, the writes that can wait share commits."""
 OUTAGE_S: Final = 600.0
 """How long after its writer's last request a reply waits in memory for storage to return."""
 Change = Callable[..., Alternative]
@@ -239,8 +241,8 @@ class Reply:
         with_output = partial(change, output=copy(self.output))
         return partial(reply_model.update, message_id=self.key.message, written=self.stored.version, change=with_output, now=time.time())
 
-    def as_write(self, change: Change) -> Write:
-        return Write(self.edit(change), selection=self.key.selection(), unlimited=True)
+    def as_write(self, change: Change, *, can_wait: bool = False) -> Write:
+        return Write(self.edit(change), selection=self.key.selection(), unlimited=True, can_wait=can_wait)
 
     def on_caught_up(self) -> None:
         if self.has_only_checkpoint:
@@ -269,6 +271,7 @@ class Replies:
         self._timers: dict[Reply, asyncio.Handle] = {}
         self._tasks = TaskSet()
         service.change_listeners.append(self._on_commit)
+        service.is_crowded = lambda: len(self._replies) >= CROWD
         service.writes_before_move = self._last_checkpoints
 
     def get(self, key: ReplyKey) -> Reply | None:
@@ -498,7 +501,7 @@ class Replies:
         await store(reply, change)
 
     async def _store(self, reply: Reply, change: Change) -> None:
-        await self._service.write(reply.key.document, reply.as_write(change))
+        await self._service.write(reply.key.document, reply.as_write(change, can_wait=True))
 
     async def _store_end(self, reply: Reply, change: Change) -> None:
         with reply.ending(change):

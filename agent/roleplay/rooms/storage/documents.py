@@ -342,7 +342,7 @@ class YjsDocuments:
 
     async def _serve_append(self, service: DocumentService, append: Append, peer: str) -> bool:
         await service.wait_joined(self._loop.time() + TIMEOUT_S)
-        await service.transact(service.key(*append.key), partial(_write, append), Need(append.key))
+        await service.transact(service.key(*append.key), partial(_write, append), Need(append.key), can_wait=not append.is_snapshot)
         return True
 
     async def _serve_removal(self, service: DocumentService, removal: Removal, peer: str) -> bool:

@@ -54,7 +54,7 @@ class InlineWorker:
         self._node = node
         self._service = service
 
-    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False):
+    def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False, is_deferred=False):
         node = self._node
         future = asyncio.get_running_loop().create_future()
         read_before = node.database.entries_read

@@ -18,9 +18,10 @@ def test_busy_partitions_take_turns():
     clock = [1000.0]
     store = Mock(owned={number: busy_log(clock) for number in range(32)})
     store.environment.wall_time.return_value = clock[0]
+    store.database.now = lambda: clock[0]
     replicator = PartitionedReplicator(store)
     for _ in range(32 // TRIMS_PER_TICK):
-        replicator._trim_logs(clock[0])
+        replicator.trim_logs()
         clock[0] += 0.2
     assert [replica.execute.call_count for replica in store.owned.values()] == [1] * 32
 
