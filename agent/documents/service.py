@@ -46,6 +46,8 @@ VERIFY_ID_S: Final = 2.0
 DELETION_POLL_S: Final = 0.05
 DELETION_WAIT_S: Final = 60.0
 MIGRATION_LOG_S: Final = 5.0
+READER_S: Final = 30.0
+"""How long a request counts as a reader. A change stream calls more often than this."""
 _BEING_DELETED: Final = "being_deleted"
 
 
@@ -229,6 +231,18 @@ class DocumentService:
             detail = "this replica is new or restored, and has not caught up yet; see `pilotfish documents status`"
             raise ApiError(503, "catching_up", detail, NO)
 
+    def note_reader(self) -> None:
+        """Have the other regions send their changes and broadcasts at once, for a while. Call it for each request of a client."""
+        engine = self.worker.engine
+        is_first = not engine.replicator.has_readers
+        engine.replicator.readers_until = engine.store.environment.monotonic() + READER_S
+        if is_first and self.state.links:
+            self.worker.post(lambda: None, Phase.READ)
+
+    @property
+    def has_watchers(self) -> bool:
+        return any(True for _ in self._watchers)
+
     # -- documents
 
     def check_collection(self, collection: str) -> str:
@@ -364,6 +378,7 @@ class DocumentService:
         is_urgent: bool = False,
         can_wait: bool = False,
     ) -> asyncio.Future[Versioned[None]]:
+        self.note_reader()
         if self.residency is not None:
             edit = partial(_edit_at_home, self.residency, key, subject, edit)
         if partition is None:
@@ -399,6 +414,7 @@ class DocumentService:
     @contextmanager
     def watching(self, *keys: DocumentKey, is_prefix: bool = False) -> Iterator[ChangeEvent]:
         """An event that is set when one of the documents may have changed. With `is_prefix`, any whose ID starts with a key's."""
+        self.note_reader()
         changed = ChangeEvent()
         cancels = [self._watchers.add(key, changed, is_prefix=is_prefix) for key in keys]
         try:

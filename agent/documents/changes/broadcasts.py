@@ -12,7 +12,7 @@ from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
 from agent.documents.replication.core.partitions import partition_of
 from agent.documents.replication.network import Broadcast, Network
-from agent.documents.service import DocumentService
+from agent.documents.service import READER_S, DocumentService
 from agent.documents.watchers import Subscribers
 from agent.runtime.api.errors import NO, ApiError
 
@@ -38,6 +38,8 @@ class Broadcasts:
         self._pollers: dict[DocumentKey, dict[str, asyncio.TimerHandle]] = {}
         """At the owner, the agents that have polled recently."""
         self._recent: FIFOCache[int, None] = FIFOCache(RECENT_BROADCASTS)
+        self._heard_until: dict[str, float] = {}
+        """A batched peer that broadcasts has a reader, who may need a response before that peer's heartbeat reports it."""
         self.on_passed: Callable[[Broadcast, str], None] | None = None
         """Gets each new broadcast and its source, for other cells."""
         if network is not None:
@@ -88,4 +90,12 @@ class Broadcasts:
             key = DocumentKey(broadcast.collection, broadcast.topic)
             peers = {*self._pollers.get(key, ()), *self.subscriptions.peers_watching(key)}
             peers.update(link.names[partition] for link in service.state.links.values())
+            peers -= self._without_readers(service.state.batched_peers, source)
         network.broadcast(peers - {source}, broadcast)
+
+    def _without_readers(self, batched: frozenset[str], source: str) -> set[str]:
+        now = self._loop.time()
+        if source in batched:
+            self._heard_until = {peer: until for peer, until in self._heard_until.items() if until > now}
+            self._heard_until[source] = now + READER_S
+        return {peer for peer in batched if self._heard_until.get(peer, 0.0) <= now}

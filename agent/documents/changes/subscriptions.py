@@ -178,6 +178,7 @@ class Subscriptions:
     async def _follow(self, query: Follow, peer: str) -> News | None:
         await self._service.wait_joined(self._loop.time() + 1.0)
         self._require_ownership(query)
+        self._service.note_reader()
         self._report_departures()
         if query.resume_at is not None:
             self._subscribers[query.subscriber] = Subscriber(query.subscriber, query.partition, peer)

@@ -136,6 +136,7 @@ class Consistency:
     async def exchange(self, partition: int, deadline: float) -> None:
         """Wait until every replica has the partition's log so far, and this one what they wrote before. Raises LevelUnavailable."""
         service = self._service
+        service.note_reader()
         if not await service.wait_for(lambda: not self._status.undiscovered(FENCES), deadline):
             raise LevelUnavailable(f"waiting for {', '.join(self._status.undiscovered(FENCES))}")
         if not service.replicas:
@@ -160,6 +161,7 @@ class Consistency:
 
         At level strong, `exclusive` runs under a claim in place of `run`.
         """
+        self._service.note_reader()
         requests = self._service.stats.requests
         foreign: dict[str, int] = {}
         if (residency := self._service.residency) is not None and required.session:

@@ -183,6 +183,8 @@ class State(NamedTuple):
     """The collections of the snapshots that are being merged."""
     possibly_running: Sequence[KnownReplica] = ()
     """The retired replicas that may be serving on the other side of a partition."""
+    batched_peers: frozenset[str] = frozenset()
+    """The counterparts whose replicas have no readers, while this owner is crowded."""
 
     @property
     def is_open(self) -> bool:
@@ -423,6 +425,7 @@ class Engine:
             down=store.down,
             merging=store.merging_collections(),
             possibly_running=replicator.roster.possibly_running(),
+            batched_peers=replicator.batched_peers,
         )
 
 

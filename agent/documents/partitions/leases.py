@@ -39,6 +39,8 @@ class Candidate(Struct, frozen=True, array_like=True):
     accepts: bool = True
     """False while it hands its partitions over."""
     protocol: int = PROTOCOL
+    has_readers: bool = True
+    """A change in one partition waits for its causes in the others, so one owner's readers need every partition's log at once."""
 
 
 class Leases(NamedTuple):

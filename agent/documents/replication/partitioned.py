@@ -2,13 +2,13 @@
 
 Each owner streams its partitions to their owners in the linked replicas. The owner of partition 0 is the leader: it exchanges reports with
 the other leaders, and passes what it learns on to the agents that share its database.
+
+A crowded owner sends its changes to another region's replica only with the heartbeats, as long as that replica reports no readers.
 """
 
-from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Final
 
-from msgspec import Raw
 from msgspec.msgpack import encode
 
 from agent.documents.partitions.leases import Leases, balance, owners
@@ -19,12 +19,13 @@ from agent.documents.replication.archive_copy import ArchiveCopy, is_source
 from agent.documents.replication.archive_source import ArchiveSource
 from agent.documents.replication.comparison.comparer import Comparer
 from agent.documents.replication.copies import CopyRequest
-from agent.documents.replication.core.messages import ArchiveRequest, Changes, Owners, PartitionMessages, Progress, Report
+from agent.documents.replication.core.messages import ArchiveRequest, Changes, Heartbeat, Owners, PartitionMessages, Progress, Report
 from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.replication.core.positions import Clocks, combine
 from agent.documents.replication.core.roster import RegionState, Roster
+from agent.documents.replication.outbox import Outbox
 from agent.documents.replication.replicator import Replicator
-from agent.documents.replication.streams import Streams, peer_name
+from agent.documents.replication.streams import Streams, peer_name, region_of
 from agent.documents.storage.database import StorageError
 from agent.documents.store import JOINING, RECOVERING
 
@@ -32,7 +33,6 @@ LINK_KEPT_S: Final = 15.0
 """Owners keep streaming for this long after the leaders have lost contact, which covers a change of leader."""
 RELAY_ALL_S: Final = 1.0
 """Reports leave out what the peer has been told, but it may have restarted since."""
-ENVELOPE_BYTES: Final = 512 * 1024
 CATCH_UP_S: Final = 0.002
 """After this much time in one flush, no further partition reads its log for a peer that is behind. Requests then run first."""
 TRIMS_PER_TICK: Final = 4
@@ -124,6 +124,15 @@ class PartitionedReplicator(Replicator):
         self.is_moving = False
         self.is_crowded = False
         """As of the last tick. The caller then runs `trim_logs` itself, in a commit that it shares."""
+        self.readers_until = 0.0
+        """Until when this owner has readers, by the environment's monotonic clock. The event loop sets it."""
+        self._is_unread = False
+        """What the latest heartbeats have reported."""
+        self._unread_peers: set[str] = set()
+        self._reaches_all = False
+        """No replica depends on another to pass on this owner's changes and broadcasts."""
+        self._outbox = Outbox()
+        self._has_lost_partition = False
         self._heard_at: dict[str, float] = {}
         self._relayed: dict[str, dict[str, Progress]] = {}
         self._relayed_at = 0.0
@@ -157,6 +166,7 @@ class PartitionedReplicator(Replicator):
         for streams in self._streams.values():
             streams.close()
         self._streams.clear()
+        self._outbox = Outbox()
         self._comparer.reset()
         self._archive_copy.reset()
         self._archive_source.reset()
@@ -190,6 +200,7 @@ class PartitionedReplicator(Replicator):
         lost = [number for number, streams in self._streams.items() if store.owned.get(number) is not streams.replica]
         for number in lost:
             self._streams.pop(number).close()
+            self._has_lost_partition = True
         self.active &= 0 in store.owned
         if not self.active:
             self._archive_copy.reset()
@@ -203,6 +214,41 @@ class PartitionedReplicator(Replicator):
 
     def counterparts(self, partition: int) -> set[str]:
         return {link.names[partition] for link in self.links.values()} - {"", self._peer_name}
+
+    # -- replicas without readers
+
+    @property
+    def has_readers(self) -> bool:
+        """Whether this owner has any. Any thread may ask."""
+        return self._store.environment.monotonic() < self.readers_until
+
+    @property
+    def batched_peers(self) -> frozenset[str]:
+        return frozenset(self._unread_peers if self.is_crowded and self._reaches_all else ())
+
+    def _report_readers(self) -> None:
+        """The first reader makes the peers send what they hold, without waiting for a tick."""
+        was_unread = self._is_unread
+        self._is_unread = not (self.has_readers or self._others_have_readers() or JOINING in self._store.flags)
+        if was_unread and not self._is_unread:
+            for streams in self._streams.values():
+                streams.request_acknowledgements()
+
+    def _others_have_readers(self) -> bool:
+        leases = self.leases
+        return leases is None or any(candidate.has_readers for lease, candidate in leases.candidates.items() if lease != leases.own)
+
+    def _note_readers(self, peer: str, heartbeat: Heartbeat) -> None:
+        if heartbeat.is_unread and region_of(peer) != self._store.region:
+            self._unread_peers.add(peer)
+        else:
+            self._unread_peers.discard(peer)
+
+    def _check_reach(self, connected: Collection[str]) -> None:
+        self._unread_peers.intersection_update(connected)
+        counterparts = {link.names[number] for link in self.links.values() for number in self._store.owned}
+        are_linked = all(known.progress.replica in self.links for known in self.roster.active())
+        self._reaches_all = are_linked and counterparts.issubset(connected)
 
     # -- copies
 
@@ -236,6 +282,7 @@ class PartitionedReplicator(Replicator):
             # A new leader inherits the links. Gossip may not show it their leaders, for example while a gateway is down.
             self._lead({*leaders, *self.counterparts(0).intersection(connected)}, now)
         self._note_clocks()
+        self._check_reach(connected)
         self._archive_source.tick()
         self._archive_copy.adopt()
         if self.active and (JOINING in store.flags or self._archive_copy.is_running):
@@ -313,6 +360,8 @@ class PartitionedReplicator(Replicator):
                 streams = self._streams.get(number)
                 if streams is not None and name in streams.peers and store.owned.get(number) is streams.replica:
                     streams.receive(name, item)
+                    if isinstance(item, Heartbeat):
+                        self._note_readers(name, item)
         elif isinstance(message, RegionState):
             if not self.active:
                 self.roster = Roster(message.replicas)
@@ -340,38 +389,38 @@ class PartitionedReplicator(Replicator):
         self._state_due = False
         return messages
 
-    def _flush_streams(self) -> Iterator[tuple[int, list[tuple[str, bytes]]]]:
-        """Each partition's messages. One that has read its log goes to the end of the queue, so that all get their turn."""
+    def _flush_streams(self) -> list[tuple[str, bytes]]:
+        """The partitions' envelopes. A partition that has read its log goes to the end of the queue, so that all get their turn.
+
+        Only changes are held back. Any other message takes along all that its peer has waiting, such as the causes of a strong write.
+        """
         monotonic = self._store.environment.monotonic
         spent_s = 0.0
+        held = frozenset() if self._has_lost_partition else self.batched_peers
+        self._has_lost_partition = False
         due = [(number, streams) for number, streams in self._streams.items() if streams.needs_flush]
         for number, streams in due:
+            if held:
+                held = held.difference(streams.peers_awaiting_control())
             if spent_s < CATCH_UP_S and streams.is_catching_up:
                 began = monotonic()
-                messages = streams.flush()
+                messages = streams.flush(is_unread=self._is_unread)
                 spent_s += monotonic() - began
                 self._streams[number] = self._streams.pop(number)
             else:
-                messages = streams.flush(catch_up=False)
-            yield number, messages
+                messages = streams.flush(catch_up=False, is_unread=self._is_unread)
+            for name, message in messages:
+                self._outbox.add(name, number, message)
+        return self._outbox.take(held)
 
     def flush(self) -> list[tuple[str, bytes]]:
         """The messages to send, by peer. Call again while `has_work`."""
         self._record_lag()
         self._follow_ownership()
-        envelopes: dict[str, list[list[tuple[int, Raw]]]] = defaultdict(lambda: [[]])
-        sizes: dict[str, int] = defaultdict(int)
-        for number, messages in self._flush_streams():
-            for name, data in messages:
-                if sizes[name] and sizes[name] + len(data) > ENVELOPE_BYTES:
-                    envelopes[name].append([])
-                    sizes[name] = 0
-                envelopes[name][-1].append((number, Raw(data)))
-                sizes[name] += len(data)
+        self._report_readers()
+        changes = self._flush_streams()
         if self._copy_requests:
             self._update_copy_requests()
-        tag = PartitionMessages.__struct_config__.tag
-        changes = [(name, encode((tag, items))) for name, parts in envelopes.items() for items in parts]
         changes += [(name, encode(PartitionMessages([], archive=request))) for name, request in self._archive_copy.flush()]
         changes += [(name, encode(PartitionMessages([], archive=page))) for name, page in self._archive_source.flush()]
         return changes + self._comparer.flush() + self.announce()

@@ -82,6 +82,10 @@ class Streams:
         for name in sorted(connected):
             self._peer(name).heartbeat_due = True
 
+    def peers_awaiting_control(self) -> list[str]:
+        """Those for which the next flush has a heartbeat or a subscription."""
+        return [name for name, peer in self.peers.items() if peer.heartbeat_due or peer.subscribe_due]
+
     def request_acknowledgements(self) -> None:
         """Have the peers confirm what they have been sent, without waiting for their next heartbeat."""
         for peer in self.peers.values():
@@ -153,7 +157,7 @@ class Streams:
             for collection, version in peer.receiver.delivered.items():
                 peer.sender.peer_has(collection, version)
 
-    def flush(self, *, catch_up: bool = True) -> list[tuple[str, bytes]]:
+    def flush(self, *, catch_up: bool = True, is_unread: bool = False) -> list[tuple[str, bytes]]:
         """The messages to send, by peer. Call it after the commit, and again while `has_work`.
 
         Without `catch_up`, the senders that would have to read the database wait.
@@ -168,7 +172,7 @@ class Streams:
             if sender is not None and may_send and (data := sender.next_message()):
                 messages.append((name, data))
             if peer.heartbeat_due:
-                messages.append((name, encode(self._heartbeat(peer))))
+                messages.append((name, encode(self._heartbeat(peer, is_unread))))
             peer.subscribe_due = peer.heartbeat_due = peer.wants_reply = False
         return messages
 
@@ -176,7 +180,7 @@ class Streams:
         allows = self.replica.config.allows
         return [sample for sample in forks.samples(self.replica, peer.forked) if allows(sample.collection, region_of(name))]
 
-    def _heartbeat(self, peer: Peer) -> Heartbeat:
+    def _heartbeat(self, peer: Peer, is_unread: bool) -> Heartbeat:
         sent = (peer.sender.stream, peer.sender.number) if peer.sender is not None else (0, 0)
         now = self.replica.database.now()
         acknowledged = 0
@@ -185,4 +189,4 @@ class Streams:
             acknowledged = peer.receiver.number
             peer.acknowledged_at = now
             peer.unacknowledged_bytes = 0
-        return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, [], peer.wants_reply)
+        return Heartbeat(sent, (peer.receiver.stream, acknowledged), peer.requested, [], peer.wants_reply, is_unread)

@@ -17,7 +17,7 @@ from agent.documents.replica import ERASURES
 from agent.documents.replication.network import Advertisement
 from agent.documents.replication.replicator import HEARTBEAT_S
 from agent.documents.replication.streams import peer_name
-from agent.documents.service import DocumentService
+from agent.documents.service import READER_S, DocumentService
 from agent.documents.status import Status
 from agent.documents.storage.database import ReadOnlyError, RefusedError, StorageError
 from agent.documents.storage.formats import FORMAT
@@ -113,6 +113,7 @@ class Upkeep:
             for work, interval_s in (
                 (self.renew, RENEW_S),
                 (self._watch_outages, 1.0),
+                (self._count_watchers, READER_S / 3),
                 (self._maintain, 1.0),
                 (self._retry_servers, 1.0),
                 (self._retry_writing, 1.0),
@@ -182,7 +183,7 @@ class Upkeep:
         gave_way = self._gives_way
         self._gives_way = self._should_give_way(name)
         accepts = self.accepts_partitions and not self._gives_way
-        candidate = Candidate(name, place, len(service.config.servers), accepts)
+        candidate = Candidate(name, place, len(service.config.servers), accepts, has_readers=self._engine.replicator.has_readers)
         if self._keeper is None:
             self._leases = sole_lease(candidate)
             if not service.state.owned or service.state.owners.addresses != {candidate.name: place}:
@@ -330,6 +331,11 @@ class Upkeep:
         self._status.watch_silent()
         self._service.watch_outage()
 
+    async def _count_watchers(self) -> None:
+        """A long poll is a reader for as long as it waits."""
+        if self._service.has_watchers:
+            self._service.note_reader()
+
     async def _maintain(self) -> None:
         stats = self._service.stats
         for text in stats.failures.take_unlogged():
@@ -406,6 +412,9 @@ class Upkeep:
         service = self._service
         self.accepts_partitions = False
         self._worker.release_deferred()
+        if service.state.batched_peers:
+            with suppress(ApiError, NotOwnerError):
+                await self.tick()  # sends what they have waiting, and ends the batching
         if not service.shares_partitions:
             return
         with suppress(ApiError):

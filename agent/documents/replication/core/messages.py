@@ -123,6 +123,8 @@ class Heartbeat(Struct, frozen=True, array_like=True, tag=5):
     """Always empty, but required on the wire. `Report` carries the progress."""
     wants_reply: bool = False
     """A write waits for the acknowledgement, so the other side sends its heartbeat at once."""
+    is_unread: bool = False
+    """No client uses the sender's replica. Its changes may wait for the other side's next heartbeat, and it needs no broadcasts."""
 
 
 StreamMessage = Changes | SnapshotChunk | SnapshotEnd

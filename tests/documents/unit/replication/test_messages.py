@@ -41,7 +41,7 @@ FORMATS = [
     (Changes(9, 4, b"data"), [2, 9, 4, b"data"]),
     (SnapshotChunk(9, 4, []), [3, 9, 4, []]),
     (SnapshotEnd(9, 4, {}, 77), [4, 9, 4, {}, 77, {}]),
-    (Heartbeat((9, 4), (8, 3), 7, []), [5, [9, 4], [8, 3], 7, [], False]),
+    (Heartbeat((9, 4), (8, 3), 7, []), [5, [9, 4], [8, 3], 7, [], False, False]),
     (PartitionMessages([(31, Changes(9, 4, b""))]), [6, [[31, [2, 9, 4, b""]]], None, None]),
     (ArchiveRequest(9, 4), [12, 9, 4]),
     (ArchivePage(9, 4, [(b"time", "ann", b"data")]), [13, 9, 4, [[b"time", "ann", b"data"]], None]),

@@ -6,7 +6,7 @@ from msgspec.msgpack import decode, encode
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.leases import Candidate, Leases
 from agent.documents.replica import Write
-from agent.documents.replication import partitioned
+from agent.documents.replication import outbox, partitioned
 from agent.documents.replication.core.messages import (
     PROTOCOL,
     Changes,
@@ -382,7 +382,7 @@ def test_envelopes_are_filled_up_to_their_limit(world, eu, monkeypatch, messages
     monkeypatch.setattr(world.random, "getrandbits", lambda bits: 1)  # all heartbeats then have one size
     subscribe(eu)
     heartbeat_bytes = len(encode(Heartbeat((0, 0), (2, 0), 0, [])))
-    monkeypatch.setattr(partitioned, "ENVELOPE_BYTES", messages * heartbeat_bytes + spare)
+    monkeypatch.setattr(outbox, "ENVELOPE_BYTES", messages * heartbeat_bytes + spare)
     sent = tick(eu, [PEER])
     assert [len(message.messages) for _, message in sent if isinstance(message, PartitionMessages)] == counts
     assert streamed(sent, Heartbeat) == list(range(PARTITIONS))
