@@ -17,6 +17,8 @@ HEARTBEAT_S: Final = 2.0
 """The agent interrupts a reply after 10 seconds without a request."""
 HOLD_S: Final = 5.0
 """While nobody watches, the agent may hold a request this long. It responds when it wants the tokens that were written meanwhile."""
+WATCHED_S: Final = 10.0
+"""A reply that is watched offers no hold for this long, since an offer needs a request of its own."""
 RETRY_S: Final = 0.2
 PIECE_LENGTH_MAX: Final = 65_536
 """The agent's limit for the text in one request."""
@@ -277,7 +279,7 @@ class ReplyWriter:
             return None
         response = self._held.result()
         if response.get("watched", True):  # absent once the reply has ended
-            self._offer_hold_at = time.monotonic() + HEARTBEAT_S
+            self._offer_hold_at = time.monotonic() + WATCHED_S
         else:
             self._has_news.set()
         return response

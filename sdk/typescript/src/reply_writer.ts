@@ -8,6 +8,8 @@ import { sleep } from "./transport.js";
 
 /** The agent interrupts a reply after 10 seconds without a request. */
 const HEARTBEAT_S = 2;
+/** A reply that is watched offers no hold for this long, since an offer needs a request of its own. */
+const WATCHED_S = 10;
 /** While nobody watches, the agent may hold a request this long. It responds when it wants the tokens that were written meanwhile. */
 const HOLD_S = 5;
 const RETRY_S = 0.2;
@@ -186,7 +188,7 @@ class Sender {
     });
     if (!response) return undefined;
     if (response.watched === false) this.#hasNews.abort(null);
-    else this.#offerHoldAt = now() + HEARTBEAT_S;
+    else this.#offerHoldAt = now() + WATCHED_S;
     return response;
   }
 
