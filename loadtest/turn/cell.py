@@ -50,6 +50,8 @@ class _Watcher(LiveReader):
 class Cell(System):
     """A backend takes each turn with the SDK through one client agent, and the user watches through the other."""
 
+    has_facts = True
+
     def __init__(self, name: str, stack: AsyncExitStack, build: Build, owners: int = 1) -> None:
         self.name = f"{name}, whole cell" if owners == 1 else f"{name}, whole cell with {owners} owners"
         self._owners = owners
@@ -107,6 +109,7 @@ class Cell(System):
         async with persona.turn(turn.user.name, turn.question, conversation=conversation) as begun:
             start = monotonic() + PREFILL_S
             turn.on_recalled("\n".join(passage.content for passage in begun.context.passages).encode())
+            turn.lacks_facts = not (begun.context.lore and begun.context.memories)
             for number, token in enumerate(turn.tokens):
                 await asyncio.sleep(start + number / TOKENS_PER_S - monotonic())
                 begun.reply.write(token)

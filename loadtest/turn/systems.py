@@ -21,12 +21,15 @@ from tests.harness.postgres.server import PostgresServer
 OWNER = "owner"
 """The process that stores the chats."""
 START_S = 90.0
+_NEXT_TRANSACTION = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text"
 
 
 class System(ABC):
     name: str
     api: Client
     databases: dict[str, PostgresServer]
+    has_facts = False
+    """Whether it is seeded with lore and memories, which the hand-built server lacks."""
 
     async def call(self, route: str, body: object = None, **query: object) -> Any:
         path = f"personas/{PERSONA}/{route}?timeout=60s&{urlencode(query)}"
@@ -56,6 +59,10 @@ class System(ABC):
     def core_wait_s(self) -> dict[str, float]:
         """Return the time spent waiting for a core so far, by kind of process."""
         return {kind: sum(map(core_wait_s, pids)) for kind, pids in self.pids().items()}
+
+    def commits(self) -> dict[str, int]:
+        """Return the transactions that have written so far, by database. It blocks."""
+        return {name: int(database.query(_NEXT_TRANSACTION)[0][0]) for name, database in self.databases.items()}
 
     @abstractmethod
     async def take(self, turn: Turn, earlier: list[Message]) -> None:

@@ -10,7 +10,7 @@ from time import monotonic
 
 from loadtest.turn.systems import OWNER, System
 from loadtest.turn.window import Window
-from loadtest.turn.workload import COMMON_WORDS, PERSONA, RECALL_BYTES, REPLY_S, RESENT_MESSAGES, Turn, User, exchange
+from loadtest.turn.workload import COMMON_WORDS, PERSONA, RECALL_BYTES, REPLY_S, RESENT_MESSAGES, Turn, User, exchange, lore
 from loadtest.users.crowd import for_each
 
 BUSY_SHARE = 0.85
@@ -37,6 +37,8 @@ class Trial:
     async def seed(self) -> None:
         began = monotonic()
         await self.system.wait_ready()
+        if self.system.has_facts:
+            await for_each(lore(), lambda text: self.system.call("memories", {"content": text}, lore="true"), 3)
         await for_each(self.users, self._add, 3)
         for database in self.system.databases.values():
             await asyncio.to_thread(database.query, "VACUUM ANALYZE")
@@ -53,6 +55,8 @@ class Trial:
     async def _add(self, user: User) -> None:
         for chat in range(len(user.chats)):
             await self._import(user, chat)
+        for text in user.memories if self.system.has_facts else ():
+            await self.system.call("memories", {"content": text, "user": user.name})
         await self._search(user)
 
     async def _begin_visit(self, user: User) -> None:
@@ -123,6 +127,7 @@ class Trial:
         """Begin turns at random times, whether or not earlier ones have ended."""
         before = self.system.cpu_s()
         waited_before = self.system.core_wait_s()
+        commits_before = await asyncio.to_thread(self.system.commits)
         ended_before = len(self.ended)
         start = monotonic()
         turns = []
@@ -137,7 +142,9 @@ class Trial:
         cores = {kind: (total_s - before[kind]) / elapsed_s for kind, total_s in self.system.cpu_s().items()}
         waits = {kind: max(total_s - waited_before[kind], 0) / elapsed_s for kind, total_s in self.system.core_wait_s().items()}
         ended = len(self.ended) - ended_before
-        return Window(turns, max(len(turns) + ended, 1) / 2 / elapsed_s, cores, waits)
+        commits = await asyncio.to_thread(self.system.commits)
+        commit_rates = {name: (total - commits_before[name]) / elapsed_s for name, total in commits.items()}
+        return Window(turns, max(len(turns) + ended, 1) / 2 / elapsed_s, cores, waits, commit_rates)
 
     async def _take(self, turn: Turn) -> None:
         user = turn.user

@@ -22,6 +22,8 @@ class Window(NamedTuple):
     """By kind of process, with the idle load."""
     core_waits: dict[str, float]
     """By kind of process, the seconds that its threads waited for a core in each second."""
+    commit_rates: dict[str, float]
+    """By database, per second, with the idle load."""
 
     @property
     def cpu_ms(self) -> float:
@@ -37,9 +39,11 @@ class Window(NamedTuple):
     def __str__(self) -> str:
         shares = ", ".join(f"{kind} {1000 * cores / self.rate:.1f}" for kind, cores in self.cores.items())
         waits = ", ".join(f"{kind} {1000 * wait / self.rate:.1f}" for kind, wait in self.core_waits.items())
+        commits = ", ".join(f"{name} {rate / self.rate:.2f}" for name, rate in self.commit_rates.items())
         parts = [
             f"{len(self.turns)} turns at {self.rate:.1f}/s, {self.cores[OWNER]:.0%} busy",
             f"{self.cpu_ms:.1f} CPU ms per turn ({shares})",
+            f"commits per turn: {commits}",
             f"waits for a core, ms per turn: {waits}",
             f"first token p50 {self.first_token_ms(0.5):.0f} ms, p99 {self.first_token_ms(0.99):.0f}",
         ]

@@ -14,6 +14,8 @@ PREFILL_S = 0.2
 REPLY_S = PREFILL_S + REPLY_TOKENS / TOKENS_PER_S
 RESENT_MESSAGES = 40
 RECALL_BYTES = 8000
+LORE_ENTRIES = 200
+USER_MEMORIES = 20
 STOP_WORDS = re.findall(r"\w+", "the I and to a of you in it that was my for with is on at we she her but so have this had not")
 Message = dict[str, str]
 
@@ -39,6 +41,7 @@ class User:
         self.chats = [self.exchanges(turns) for _ in range(chats)]
         self.chat = self.chats[-1]
         self.chat_name = f"{self.name}/{chats - 1}"
+        self.memories = [self.prose(12) for _ in range(USER_MEMORIES)]
 
     def prose(self, length: int) -> str:
         """Return words of which half are English stop words. Without those, the index would stem in every language."""
@@ -53,6 +56,11 @@ class User:
     def earlier_question(self) -> str:
         chat = self.random.choice(self.chats[:-1])
         return self.random.choice(chat[::2])["content"]
+
+
+def lore() -> list[str]:
+    author = User(-1)
+    return [author.prose(40) for _ in range(LORE_ENTRIES)]
 
 
 class Turn:
@@ -71,6 +79,8 @@ class Turn:
         self.later_delays_s: list[float] = []
         self.quoted_bytes = 0
         self.has_subject = False
+        self.lacks_facts = False
+        """The prompt has no lore, or none of the user's memories."""
         self.is_whole = False
         self.is_stored = False
         self.is_refused = False
