@@ -115,7 +115,7 @@ _READ: Final = Operation("remote_cache.document", DocumentKey, _Document)
 
 
 class RemoteDocuments:
-    """Reads a single document at any owner."""
+    """Reads single documents of other owners."""
 
     def __init__(self, service: DocumentService, forwarder: Forwarder) -> None:
         self._service = service
@@ -125,8 +125,8 @@ class RemoteDocuments:
 
     async def read(self, key: DocumentKey, deadline: float) -> Versioned[Rendered]:
         """Raises NotOwnerError if the caller must ask the document's owner."""
-        if not await read_positions(self._service, key.partition):
-            return await self._service.read(key)
+        if group_of(*key) is None or not await read_positions(self._service, key.partition):
+            raise NotOwnerError
 
         async def fetch() -> Fetched[Versioned[Rendered]]:
             rendered, version, commit = await self._forwarder.call(key.partition, _READ, key, deadline)

@@ -269,6 +269,7 @@ class DocumentService:
         def job() -> T:
             return run(self.worker.engine.store.replica(partition))
 
+        self._keep_order(phase, need)
         return self.worker.submit(job, phase, need, fresh=fresh, is_urgent=is_urgent, is_deferred=can_wait and self.is_crowded())
 
     def on_replicas[T](
@@ -281,7 +282,13 @@ class DocumentService:
         fresh: bool = False,
     ) -> asyncio.Future[T]:
         """Run one job for several partitions. It receives their replicas in the same order."""
+        self._keep_order(phase, need)
         return self.worker.submit(lambda: run(list(map(self.worker.engine.store.replica, partitions))), phase, need, fresh=fresh)
+
+    def _keep_order(self, phase: Phase, need: Need | list[Need] | None) -> None:
+        """Only the store's upkeep may overtake deferred writes. The worker sees to the jobs that name a document."""
+        if phase is Phase.WRITE and need is None:
+            self.worker.release_deferred()
 
     def index_of(self, collection: str) -> CollectionIndex[Replica] | None:
         """The object that maintains the collection's terms. The storage thread calls it."""

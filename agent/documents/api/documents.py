@@ -24,6 +24,7 @@ from agent.documents.queries import responses_of
 from agent.documents.remote_cache import RemoteDocuments
 from agent.documents.replication.comparison import findings
 from agent.documents.replication.core.partitions import partition_of
+from agent.documents.store import NotOwnerError
 from agent.documents.stored_names import REVOKED_API_KEYS
 from agent.documents.upkeep.bootstrap import start_serving
 from agent.runtime.api.call import Call
@@ -60,8 +61,11 @@ class DocumentApi:
             return await self.changes(call)
         key = self._key(call)
         required = self._requests.requirement(call, key)
-        may_use_copy = NEAR in call.plan.parameters and required.level in ("eventual", "causal") and not required.session
-        read = partial(self._remote.read, key, required.deadline) if may_use_copy else partial(self._service.read, key)
+        read = partial(self._service.read, key)
+        if NEAR in call.plan.parameters and not self._service.serves(key.partition):
+            if required.level not in ("eventual", "causal") or required.session:
+                raise NotOwnerError
+            read = partial(self._remote.read, key, required.deadline)
         served = await self._consistency.read(key, required, read)
         response = served.value.response()
         if response["value"] is None:

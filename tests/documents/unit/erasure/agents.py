@@ -54,6 +54,9 @@ class InlineWorker:
         self._node = node
         self._service = service
 
+    def release_deferred(self):
+        """No job is deferred here."""
+
     def submit(self, run, phase=Phase.READ, need=None, *, fresh=False, is_urgent=False, is_deferred=False):
         node = self._node
         future = asyncio.get_running_loop().create_future()
