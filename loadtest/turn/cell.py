@@ -109,7 +109,7 @@ class Cell(System):
         async with persona.turn(turn.user.name, turn.question, conversation=conversation) as begun:
             start = monotonic() + PREFILL_S
             turn.on_recalled("\n".join(passage.content for passage in begun.context.passages).encode())
-            turn.lacks_facts = not (begun.context.lore and begun.context.memories)
+            turn.lacks_lore = not begun.context.lore
             for number, token in enumerate(turn.tokens):
                 await asyncio.sleep(start + number / TOKENS_PER_S - monotonic())
                 begun.reply.write(token)

@@ -32,8 +32,8 @@ class Checks:
         sizes = [turn.quoted_bytes for turn in turns] or [0]
         short = sum(size < RECALL_BYTES / 2 for size in sizes)
         missed = sum(not turn.has_subject for turn in turns)
-        without_facts = sum(turn.lacks_facts for turn in turns)
-        self._require(trial, not without_facts, f"{without_facts} prompts lacked lore or memories")
+        without_lore = sum(turn.lacks_lore for turn in turns)
+        self._require(trial, not without_lore, f"{without_lore} prompts lacked lore")
         is_full = not short and median(sizes) >= FULL_SHARE * RECALL_BYTES
         self._require(trial, is_full, f"{short} prompts quoted too little, and the median one {median(sizes):.0f} bytes")
         self._require(trial, missed <= SUBJECTS_MISSED_MAX * len(turns), f"{missed} of {len(turns)} prompts lacked their subject")

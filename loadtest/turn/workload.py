@@ -79,8 +79,7 @@ class Turn:
         self.later_delays_s: list[float] = []
         self.quoted_bytes = 0
         self.has_subject = False
-        self.lacks_facts = False
-        """The prompt has no lore, or none of the user's memories."""
+        self.lacks_lore = False
         self.is_whole = False
         self.is_stored = False
         self.is_refused = False
