@@ -59,6 +59,9 @@ class Owner:
         async with asyncio.timeout_at(deadline):
             await asyncio.sleep(self.join_s)
 
+    def note_reader(self):
+        """No other region sends anything here."""
+
     def serves(self, partition):
         return self.is_owner
 
