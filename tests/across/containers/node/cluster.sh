@@ -104,12 +104,17 @@ END
   done | kubectl apply --filename -
 }
 
+imported_digest() {
+  ctr --namespace k8s.io images list | sed 's|^docker.io/library/||' | awk -v name="$1" '$1 == name { print $3 }'
+}
+
 # Importing the full image takes most of a minute, so containerd keeps what an earlier cluster of this run imported.
+# A tag that it knows may name an earlier build, so the image's ID decides.
 import_images() {
-  local present missing=()
-  present=$(ctr --namespace k8s.io images list --quiet | sed 's|^docker.io/library/||')
+  local missing=() current
   for image in "$@"; do
-    grep --quiet --line-regexp --fixed-strings "$image" <<< "$present" || missing+=("$image")
+    current=$(imported_digest "$(docker image inspect --format '{{.Id}}' "$image")")
+    if [ -z "$current" ] || [ "$current" != "$(imported_digest "$image")" ]; then missing+=("$image"); fi
   done
   [ ${#missing[@]} = 0 ] || docker save "${missing[@]}" | ctr --namespace k8s.io images import -
 }
