@@ -32,8 +32,9 @@ def postgres_container():
 def start_stores():
     run("kubectl create namespace stores")
     eventually("kubectl --namespace stores get serviceaccount default")
-    apply("stores", pod("db", postgres_container()), service("db", 5432, 5432))
-    apply("stores", pod("redis", {"image": "redis:7.4-alpine", "securityContext": {}}), service("redis", 6379, 6379))
+    reserved = {"resources": {"requests": {"cpu": "50m"}}}  # a BestEffort pod gets next to no CPU while a rollout fills the node
+    apply("stores", pod("db", postgres_container() | reserved), service("db", 5432, 5432))
+    apply("stores", pod("redis", {"image": "redis:7.4-alpine", "securityContext": {}, **reserved}), service("redis", 6379, 6379))
     eventually("kubectl --namespace stores exec db -- pg_isready --host 127.0.0.1")
 
 
