@@ -16,6 +16,10 @@ IDLE_S = 15
 RELEASE = "0.9.0"
 RELEASED = f"registry.example/released:{RELEASE}-slim"
 SIDES = {"this checkout": {}, RELEASE: {"image": RELEASED}}
+NAMESPACE = "tavern"
+"""The game's values grant it access, so its pods join the platform."""
+IN_NAMESPACE = f"kubectl --namespace {NAMESPACE}"
+DRY_RUN = f"{IN_NAMESPACE} run probe --image none --dry-run=server --output yaml"
 WHOLE_CORE = {"cpu-limit": "1"}
 RESOURCES = {"cpu": "100m", "memory": "64Mi"}
 # The application shares the pod's process namespace. Each report has the time, and the agent's CPU time and memory.
@@ -51,9 +55,9 @@ def run_pod(script, annotations=None):
     container["resources"] = {"requests": RESOURCES, "limits": RESOURCES}
     manifest = cluster.pod("measured", container, annotations, shareProcessNamespace=True, restartPolicy="Never")
     manifest["metadata"]["generateName"] = manifest["metadata"].pop("name")
-    name, created = run("kubectl --namespace cost create --output name --filename - && date +%s.%N", yaml.safe_dump(manifest)).split()
+    name, created = run(f"{IN_NAMESPACE} create --output name --filename - && date +%s.%N", yaml.safe_dump(manifest)).split()
     has_ended = "jsonpath={.status.containerStatuses[0].state.terminated.exitCode}=0"
-    output = run(f"kubectl --namespace cost wait {name} --for {has_ended} {TIMEOUT} >&2; kubectl --namespace cost logs {name} -c app")
+    output = run(f"{IN_NAMESPACE} wait {name} --for {has_ended} {TIMEOUT} >&2; {IN_NAMESPACE} logs {name} -c app")
     return float(created), [Report(*map(float, line.split())) for line in output.splitlines()]
 
 
@@ -104,13 +108,15 @@ def main():
         size = int(run(f"docker image inspect --format '{{{{.Size}}}}' {image}"))
         print(f"{image}: {size / 1e6:.0f} MB", flush=True)
     with cluster.new_cluster("sidecar-cost", FULL, SLIM, RELEASED):
-        run("kubectl create namespace pilotfish; kubectl create namespace cost; kubectl label namespace cost pilotfish.io/inject=enabled")
+        run(f"kubectl create namespace pilotfish; kubectl create namespace {NAMESPACE}")
+        run(f"kubectl label namespace {NAMESPACE} pilotfish.io/inject=enabled")
         cluster.create_keyring()
         install()
-        eventually("kubectl --namespace cost run probe --image none --dry-run=server --output yaml", "pilotfish-config")
+        eventually(DRY_RUN, "pilotfish-config")
         baseline_s = measure_starts(args.runs, {"no sidecar": {"inject": "false"}})["no sidecar"].wall_s
         print_starts("Default sidecar", args.runs, baseline_s)
         install(f"--values {GAME_VALUES} --set region=eu,gateway.enabled=false")
+        eventually(DRY_RUN, "role: client")
         print_idle()
         print_starts("Platform sidecar", args.runs, baseline_s)
     print(f"Load average: {os.getloadavg()[0]:.1f}")
