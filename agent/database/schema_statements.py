@@ -15,8 +15,10 @@ from agent.database.routing import RoutingTable
 from agent.database.sql import concurrent_index, table_locks
 from agent.database.sql.calls import Call, Procedure, run_once
 from agent.database.sql.ddl import ROLE_STATEMENTS, adapt, existence_query, named_relations, partitioning_hint, with_partitions
+from agent.database.sql.effects import words_of
 from agent.database.sql.errors import SqlError
 from agent.database.sql.quoting import joined, render, verbatim
+from agent.database.sql.restarts import skip_stored_ids
 from agent.database.sql.schema_change import SchemaChange
 from agent.database.sql.shard_map import Schema
 from agent.database.sql.syntax import deparse, kind_of, parse
@@ -83,6 +85,8 @@ async def _truncate(transaction: Transaction, sql: bytes, tags: list[bytes]) -> 
     await transaction.run(run_on_home(Call(home, statement, is_clients=True)), tags)
     for shard in others:
         await transaction.run(run_once(Call(shard, statement)))
+    # Another table may draw from a restarted sequence.
+    await transaction.run(skip_stored_ids(words_of(sql.decode()), transaction.plans.table.map.schema, [home, *others]))
     await transaction.check_atomic()
 
 

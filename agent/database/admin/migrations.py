@@ -16,10 +16,12 @@ from agent.database.admin.inspection import check_new_shard
 from agent.database.admin.installation import install
 from agent.database.admin.script import migration_statements, step_kind
 from agent.database.sql import reference_tables
+from agent.database.sql.effects import words_of
 from agent.database.sql.placement import assign
 from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import UPDATE_GUARDS, SchemaChange
 from agent.database.sql.shard_map import REVISION, Schema, Shard, ShardMap
+from agent.database.sql.syntax import kind_of, parse
 
 
 def first_map(cluster: Cluster, buckets: int) -> ShardMap:
@@ -95,6 +97,8 @@ def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
         cluster.run(reference_tables.replicate(changes, home.name, [server.name for server in others], repeated))
     for step in repeated:
         change.log(step, kind="data")
+    if kind_of(parse(sql).stmts[0].stmt) == "truncate_stmt":
+        cluster.run(change.skip_stored_ids(words_of(sql.decode())))
 
 
 def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: object) -> ShardMap:

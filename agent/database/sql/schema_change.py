@@ -26,6 +26,7 @@ from agent.database.sql.errors import unsupported
 from agent.database.sql.keyed_routines import find_keyed_routines
 from agent.database.sql.quoting import literals, render, text_array, verbatim
 from agent.database.sql.reference_tables import synchronize
+from agent.database.sql.restarts import skip_stored_ids
 from agent.database.sql.schema_rules import check_identical, check_identical_routines, check_schema
 from agent.database.sql.shard_map import KeyedRoutine, Schema, ShardMap, Table, Usage, partition_stem
 from agent.database.sql.syntax import kind_of, parse
@@ -115,6 +116,7 @@ class SchemaChange:
         if has_new_tables or may_affect_distributed:
             yield from self.copy_referenced_tables()
             yield from self._everywhere(SETTLE)
+            yield from self.skip_stored_ids(words)
         yield from self._guard_unused_copies(guarded=True)
         yield from self.inspect()
         if is_block or kind == "alter_table_stmt":
@@ -122,6 +124,10 @@ class SchemaChange:
         if is_block and before.distributed:
             yield from check_identical([self._home, *self._others])
             yield from check_identical_routines(self._home, self._others)
+
+    def skip_stored_ids(self, words: set[str]) -> Procedure[None]:
+        if restart := (yield from skip_stored_ids(words, self.map.schema, [self._home, *self._others])):
+            self.log(restart)
 
     def _run(self, ddl: Ddl, on_home: bool) -> Procedure[None]:
         if on_home:

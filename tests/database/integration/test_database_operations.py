@@ -148,7 +148,7 @@ def test_preflight_stops_a_move_before_any_change(tmp_path):
         ("CREATE FUNCTION total() RETURNS bigint RETURN (SELECT count(*) FROM ledger); CREATE VIEW v AS SELECT total()", "mentions ledger"),
         ("CREATE SCHEMA other; CREATE TABLE other.ledger ()", "would hide"),
         ("ALTER TABLE accounts ADD number serial", "would repeat ids"),
-        ("ALTER SEQUENCE ledger_id_seq RESTART 1", "would repeat ids"),
+        ("ALTER SEQUENCE ledger_id_seq INCREMENT 2", "would repeat ids"),
         ("ALTER TABLE accounts RENAME id TO key", "must keep its shard key"),
         ("ALTER TABLE accounts ADD CHECK (entries < 5)", "violated by some row"),
         ("UPDATE accounts SET entries = (SELECT count(*) FROM accounts)", "another shard"),

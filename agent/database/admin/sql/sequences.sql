@@ -58,20 +58,30 @@ CREATE OR REPLACE FUNCTION pilotfish.interleave_table(name text, floors json) RE
     FROM pilotfish.sequences_of(format('public.%I', name)::regclass) s
 $$;
 
--- Interleaves the unused sequences that a schema change gave to sharded tables, and refuses those that would repeat ids.
+-- The relations that this transaction has created, altered or truncated.
+CREATE OR REPLACE FUNCTION pilotfish.altered_relations() RETURNS SETOF oid LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode IN ('ShareRowExclusiveLock', 'AccessExclusiveLock')
+$$;
+
+-- Interleaves the sequences that a schema change restarted or gave to sharded tables, and refuses those that would repeat ids.
 CREATE OR REPLACE FUNCTION pilotfish.check_sequences() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     found record;
     value bigint;
     used boolean;
 BEGIN
-    FOR found IN SELECT s, seqincrement, seqcache FROM pilotfish.interleaved() s JOIN pg_sequence ON seqrelid = s LOOP
+    FOR found IN SELECT s, seqincrement, seqstart FROM pilotfish.interleaved() s JOIN pg_sequence ON seqrelid = s LOOP
         EXECUTE format('SELECT last_value, is_called FROM %s', found.s) INTO value, used;
         IF NOT used AND found.seqincrement = 1 THEN
             PERFORM pilotfish.interleave(found.s, value - 1);
+        ELSIF NOT used AND value <> pilotfish.own_value(value) AND found.s IN (SELECT pilotfish.altered_relations()) THEN
+            PERFORM pilotfish.interleave(found.s, value - 1);
         ELSIF found.seqincrement <> 64 OR value <> pilotfish.own_value(value) THEN
             RAISE 'sequence % would repeat ids across shards', found.s USING ERRCODE = '0A000',
-                HINT = 'Use setval() instead of RESTART, keep its increment, and add serial columns before the table has rows.';
+                HINT = 'Call setval() outside DO blocks, keep the increment, and add serial columns before the table has rows.';
+        END IF;
+        IF (SELECT seqstart <> pilotfish.own_value(seqstart) FROM pg_sequence WHERE seqrelid = found.s) THEN  -- TRUNCATE goes back to it
+            EXECUTE format('ALTER SEQUENCE %s START %s', found.s, pilotfish.own_value(found.seqstart));
         END IF;
     END LOOP;
 END $$;
@@ -105,11 +115,42 @@ BEGIN
     RETURN pilotfish.floors(table_name);
 END $$;
 
--- Whether a sequence generates the id of a widened primary key, which no index keeps unique across shard keys.
-CREATE OR REPLACE FUNCTION pilotfish.generates_widened_ids(sequence regclass) RETURNS boolean
-STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-    SELECT EXISTS (SELECT FROM pilotfish.widened_keys() w JOIN pg_attribute ON (attrelid, attname) = (w.relid, w.id::name)
-        WHERE strpos(pilotfish.default_of(w.relid, attnum), format('nextval(%L', sequence)) > 0)
+-- The sequences that generate the ids of widened primary keys, which no index keeps unique across shard keys.
+CREATE OR REPLACE FUNCTION pilotfish.widened_sequences(OUT sequence regclass, OUT relid oid, OUT id text, OUT is_bare boolean)
+RETURNS SETOF record STABLE LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT s, w.relid, w.id, w.type IN ('smallint', 'integer', 'bigint', 'numeric') AND expression ~ '^nextval\([^()]*\)$'
+    FROM pilotfish.widened_keys() w JOIN pg_attribute ON (attrelid, attname) = (w.relid, w.id::name),
+        pilotfish.default_of(w.relid, attnum) expression, pilotfish.interleaved() s
+    WHERE strpos(expression, format('nextval(%L', s)) > 0
+$$;
+
+-- By sequence name, this shard's highest widened id, where this transaction has altered the sequence or its table.
+-- Those locks have waited for the transactions that drew ids.
+CREATE OR REPLACE FUNCTION pilotfish.highest_ids() RETURNS json
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_security = off SET pilotfish.unguarded = sharded AS $$
+DECLARE
+    altered oid[] := ARRAY(SELECT pilotfish.altered_relations());
+    found record;
+    highest bigint;
+    floors jsonb := '{}';
+BEGIN
+    FOR found IN SELECT * FROM pilotfish.widened_sequences() WHERE sequence = ANY (altered) OR relid = ANY (altered) LOOP
+        CONTINUE WHEN NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = found.relid AND pg_relation_size(inhrelid) > 0);
+        IF found.is_bare AND current_setting('transaction_isolation') = 'read committed' THEN
+            EXECUTE format('SELECT max(%I) FROM %s', found.id, found.relid::regclass) INTO highest;
+            floors := floors || jsonb_build_object(found.sequence, greatest(highest, (floors ->> found.sequence::text)::bigint, 0));
+        ELSIF found.sequence = ANY (altered) THEN  -- the ids do not show the sequence's values, or the snapshot may lack some
+            RAISE 'sequence % could repeat the ids of %', found.sequence, found.relid::regclass USING ERRCODE = '0A000',
+                HINT = 'Use setval() instead of RESTART, or truncate the table first.';
+        END IF;
+    END LOOP;
+    RETURN floors;
+END $$;
+
+-- Restarts sequences after `floors` if they are behind. Unlike pilotfish.advance, it rolls back with its transaction.
+CREATE OR REPLACE FUNCTION pilotfish.restart_after(floors json) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    SELECT pilotfish.interleave(key::regclass, value::bigint) FROM json_each_text(floors)
+    WHERE pilotfish.last_value(key::regclass) < value::bigint
 $$;
 
 -- Replaces setval in routed statements. The router repeats it on the other shards.
@@ -120,7 +161,7 @@ BEGIN
     IF sequence NOT IN (SELECT pilotfish.interleaved()) THEN
         RETURN setval(sequence, value, used);
     END IF;
-    IF pilotfish.generates_widened_ids(sequence) AND has_sequence_privilege(sequence, 'UPDATE') THEN
+    IF sequence IN (SELECT w.sequence FROM pilotfish.widened_sequences() w) AND has_sequence_privilege(sequence, 'UPDATE') THEN
         PERFORM pilotfish.advance(sequence, value - (NOT used)::int);
     ELSE
         PERFORM setval(sequence, pilotfish.own_value(value + used::int), false);
