@@ -36,6 +36,10 @@ class Settings:
     def configure_envoy(self, config: dict[str, Any], role: str) -> None:
         """Edit the configuration."""
 
+    def haproxy_rules(self, role: str) -> list[str]:
+        """Further lines for its `listen` section."""
+        return []
+
     def warm_up_requests(self) -> int:
         return 1
 
@@ -91,12 +95,16 @@ def start(
         if settings is not None:
             (settings.configure_envoy if name == "envoy" else settings.configure_agent)(config, role)
         path.write_text(json.dumps(config))
-        process = proxy.process = Process([*prefix, *proxy.command], PROXY_CORE, proxy.log, proxy.cwd)
-        stack.callback(process.stop)
-        chain.append(proxy)
+        chain.append(launch(stack, proxy, prefix))
         port = proxy.port
-        until(partial(_is_ready, proxy), process, name, 90)
     return chain
+
+
+def launch(stack: ExitStack, proxy: Proxy, prefix: tuple[str, ...] = ()) -> Proxy:
+    process = proxy.process = Process([*prefix, *proxy.command], PROXY_CORE, proxy.log, proxy.cwd)
+    stack.callback(process.stop)
+    until(partial(_is_ready, proxy), process, proxy.name, 90)
+    return proxy
 
 
 def _is_ready(proxy: Proxy) -> bool:

@@ -1,4 +1,4 @@
-"""CPU per operation beside Envoy: workloads through two sidecars with mTLS, through one proxy, and through one TCP relay."""
+"""CPU per operation beside Envoy or HAProxy: workloads through two sidecars with mTLS, through one proxy, and through one TCP relay."""
 
 import argparse
 import os
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from loadtest.harness import wrk
 from loadtest.harness.processes import CLIENT_CORE, cpu_s
 from loadtest.harness.upstream import Upstream
-from loadtest.proxy import model_calls, production
+from loadtest.proxy import haproxy_pair, model_calls, production
 from loadtest.proxy.chain import NODE_SCRIPTS, PAIR, RELAY, SINGLE, Settings, certificates, node_server, start
 from loadtest.proxy.proxies import Proxy, ProxyEnvironment
 
@@ -72,12 +72,14 @@ SCENARIOS = {
     "relay": Scenario("TCP relay, 1 KiB", "wrk", "/plain/1k", 32, 1.0, RELAY),
     "relay-large": Scenario("TCP relay, 64 KiB", "wrk", "/plain/64k", 32, None, RELAY),
 }
+HAPROXY_TARGETS = {"production": 0.8, "get": 0.9, "post": 0.9, "grpc": 0.9, "event": 0.9}
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """``python -m loadtest mtls``."""
-    parser = commands.add_parser("mtls", help="CPU of a sidecar pair and of the TCP relay beside Envoy; exit 1 if a target is missed")
-    parser.add_argument("--scenario", default=",".join(SCENARIOS), help=f"of {', '.join(SCENARIOS)} (all)")
+    parser = commands.add_parser("mtls", help="CPU of a sidecar pair and of the TCP relay beside a peer; exit 1 if a target is missed")
+    parser.add_argument("--peer", choices=("envoy", "haproxy"), default="envoy", help="HAProxy runs only as a pair (envoy)")
+    parser.add_argument("--scenario", help=f"of {', '.join(SCENARIOS)} (all)")
     parser.add_argument("--rounds", type=int, default=5, help="interleaved rounds (5)")
     parser.add_argument("--seconds", type=int, default=2, help="length of a round (2)")
     parser.add_argument("--interpreted", action="store_true", help="measure the build without compiled modules")
@@ -86,23 +88,27 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _run(options: argparse.Namespace) -> int:
-    names = options.scenario.split(",")
-    if unknown := [name for name in names if name not in SCENARIOS]:
-        sys.exit(f"unknown: {', '.join(unknown)}; scenarios are {', '.join(SCENARIOS)}")
-    print("| Scenario | Agent, µs | Envoy, µs | Ratio (range) | Target |\n|---|---|---|---|---|")
+    scenarios, peer = SCENARIOS, "Envoy"
+    if options.peer == "haproxy":
+        peer = "HAProxy"
+        scenarios = {name: one._replace(target=HAPROXY_TARGETS.get(name)) for name, one in SCENARIOS.items() if one.roles == PAIR}
+    names = options.scenario.split(",") if options.scenario else list(scenarios)
+    if unknown := [name for name in names if name not in scenarios]:
+        sys.exit(f"unknown: {', '.join(unknown)}; scenarios are {', '.join(scenarios)}")
+    print(f"| Scenario | Agent, µs | {peer}, µs | Ratio (range) | Target |\n|---|---|---|---|---|")
     missed = False
-    for scenario in (SCENARIOS[name] for name in names):
+    for scenario in (scenarios[name] for name in names):
         rounds = _measure(scenario, options)
         ratios = [ours / theirs for ours, theirs in rounds]
-        agent_us, envoy_us = map(median, zip(*rounds, strict=True))
+        agent_us, peer_us = map(median, zip(*rounds, strict=True))
         ratio = f"{median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
-        print(f"| {scenario.title} | {agent_us:.0f} | {envoy_us:.0f} | {ratio} | {scenario.target or 'none'} |", flush=True)
+        print(f"| {scenario.title} | {agent_us:.0f} | {peer_us:.0f} | {ratio} | {scenario.target or 'none'} |", flush=True)
         missed |= scenario.target is not None and median(ratios) > scenario.target
     return int(missed)
 
 
-def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float]]:
-    """The agents' and Envoys' microseconds per operation in each round, after a warm-up."""
+def _measure(scenario: Scenario, options: argparse.Namespace) -> list[tuple[float, float]]:
+    """The agents' and the peers' microseconds per operation in each round, after a warm-up. Of several peers, the cheapest counts."""
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as stack:
         folder = Path(temporary)
         folder.chmod(0o755)  # for nginx's workers
@@ -116,8 +122,13 @@ def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float
         files = certificates(folder)
         settings = scenario.settings(folder, port)
         scenario = scenario._replace(environ=(*scenario.environ, *settings.environ.items()))
-        names = ("agent-pure" if options.interpreted else "agent", "envoy")
-        chains = [start(stack, name, scenario.roles, place, files, settings=settings) for name in names]
+        chains = [start(stack, "agent-pure" if options.interpreted else "agent", scenario.roles, place, files, settings=settings)]
+        if options.peer == "envoy":
+            chains.append(start(stack, "envoy", scenario.roles, place, files, settings=settings))
+        else:
+            is_grpc = scenario.server == "grpc"
+            links = ("h2",) if is_grpc else haproxy_pair.LINKS
+            chains += [haproxy_pair.start_pair(stack, link, place, files, settings, grpc=is_grpc) for link in links]
         load = _wrk if scenario.client == "wrk" else _node
         for chain in chains:
             seconds = WARM_UP_S
@@ -129,7 +140,8 @@ def _measure(scenario: Scenario, options: argparse.Namespace) -> list[list[float
             rounds.append([load(chain, scenario, options.seconds).each_us for chain in chains[::step]][::step])
         for chain in chains:
             settings.verify(chain)
-        return rounds
+        ours, *peers = zip(*rounds, strict=True)
+        return list(zip(ours, min(peers, key=median), strict=True))
 
 
 def _cpu_us(chain: list[Proxy]) -> float:

@@ -1,7 +1,7 @@
-"""What production adds to a sidecar pair, configured alike for the agent and for Envoy.
+"""What production adds to a sidecar pair, configured alike for the agent, Envoy and HAProxy.
 
 Both sidecars write a JSON access log, and trace 1% of requests. The server's also checks an RS256 token, passes its user on, and
-edits request and response headers. Envoy's token cache holds every user.
+edits request and response headers. The peers' token caches hold every user. HAProxy traces nothing, which favours it.
 """
 
 import json
@@ -38,6 +38,20 @@ _ENVOY_LOG_FIELDS: Final = {
     "upstream": "%UPSTREAM_HOST%",
     "flag": "%RESPONSE_FLAGS%",
     "request_id": "%REQ(X-REQUEST-ID)%",
+}
+_HAPROXY_LOG_FIELDS: Final = {
+    "ts": "%Ts.%ms",
+    "client": "%ci",
+    "method": "%HM",
+    "authority": "%[capture.req.hdr(0)]",
+    "target": "%HU",
+    "status": "%ST",
+    "bytes": "%B",
+    "ms": "%Ta",
+    "service": "%b",
+    "upstream": "%si:%sp",
+    "flag": "%ts",
+    "request_id": "%rt",
 }
 
 
@@ -116,6 +130,36 @@ class Production(Settings):
         }
         return {"name": "envoy.filters.http.jwt_authn", "typed_config": check}
 
+    def haproxy_rules(self, role: str) -> list[str]:
+        """It cannot open a log file, so the lines go to its output."""
+        rules = ["log stdout format raw local0", f"log-format '{json.dumps(_HAPROXY_LOG_FIELDS)}'", "capture request header Host len 128"]
+        if role == "server":
+            rules += self._haproxy_token_rules()
+            rules += [
+                "http-request set-header X-Environment production",
+                "http-response set-header X-Frame-Options DENY",
+                "http-response del-header X-Powered-By",
+            ]
+        return rules
+
+    def _haproxy_token_rules(self) -> list[str]:
+        """A stick table keeps the expiry of each valid token, so a known one costs a hash and the reading of its user."""
+        token, refuse = "var(txn.token)", "http-request deny deny_status 401"
+        return [
+            f"stick-table type binary len 32 size {2 * USERS} expire 1h store gpt0",
+            "http-request set-var(txn.token) http_auth_bearer",
+            "http-request set-var(txn.now) date",
+            f"http-request track-sc0 {token},sha2",
+            "acl is_known sc_get_gpt0(0) gt 0",
+            f'acl is_signed {token},jwt_verify("RS256","{self._users.key_file}") -m int 1',
+            f"acl has_issuer {token},jwt_payload_query('$.iss') -m str {ISSUER}",
+            f"acl has_audience {token},jwt_payload_query('$.aud') -m str {AUDIENCE}",
+            f"{refuse} unless is_known || is_signed has_issuer has_audience",
+            f"http-request sc-set-gpt0(0) {token},jwt_payload_query('$.exp','int') unless is_known",
+            f"{refuse} unless {{ sc_get_gpt0(0),sub(txn.now) -m int gt 0 }}",
+            f"http-request set-header X-User %[{token},jwt_payload_query('$.sub')]",
+        ]
+
     def warm_up_requests(self) -> int:
         return USERS
 
@@ -127,11 +171,13 @@ class Production(Settings):
         seen = (admitted.status, admitted.getheader("X-Frame-Options"), admitted.getheader("X-Powered-By"), forged.status)
         if seen != (200, "DENY", None, 401):
             raise RuntimeError(f"{name} does not apply the settings: {seen}")
+        kind = name.partition("-")[0]
         for proxy, role in zip(chain, ("server", "client"), strict=True):
-            log = self._folder / f"{name.partition('-')[0]}-{role}.access"
+            log = proxy.log if kind == "haproxy" else self._folder / f"{kind}-{role}.access"
             assert proxy.process is not None
             until(lambda: log.read_bytes().count(b"\n") >= USERS, proxy.process, f"{name}'s access log")  # noqa: B023
-            until(lambda: _has_exported_spans(proxy), proxy.process, f"{name}'s tracing")  # noqa: B023
+            if kind != "haproxy":
+                until(lambda: _has_exported_spans(proxy), proxy.process, f"{name}'s tracing")  # noqa: B023
 
 
 def _envoy_header(name: str, value: str) -> dict[str, Any]:
