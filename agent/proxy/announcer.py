@@ -2,8 +2,10 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import NamedTuple
 
 from agent.proxy.config import Announcement
+from agent.proxy.routing.config import HealthCheck
 from agent.proxy.routing.endpoint import EndpointSpec
 from agent.proxy.upstream.health import JITTER, Streak, probe
 
@@ -11,14 +13,13 @@ EAGER_S = 0.5
 """Check interval until the first success, while the application is still starting."""
 
 
-class _Watch:
+class _Watch(NamedTuple):
     """The health check state of one announcement."""
 
-    def __init__(self, announcement: Announcement, spec: EndpointSpec) -> None:
-        self.announcement = announcement
-        self.spec = spec
-        self.streak = Streak(good=False)
-        self.task: asyncio.Task[None] | None = None
+    announcement: Announcement
+    spec: EndpointSpec
+    streak: Streak
+    task: asyncio.Task[None]
 
 
 class Announcer:
@@ -36,11 +37,11 @@ class Announcer:
         for announcement, spec in announcements:
             watch = next((one for one in self._watches if one.announcement == announcement), None)
             if watch is None:
-                watch = _Watch(announcement, spec)
-                watch.task = asyncio.get_running_loop().create_task(self._check(watch))
+                streak = Streak(good=False)
+                watch = _Watch(announcement, spec, streak, asyncio.create_task(self._check(announcement.health, spec, streak)))
             kept.append(watch)
         for watch in self._watches:
-            if watch not in kept and watch.task is not None:
+            if watch not in kept:
                 watch.task.cancel()
         self._watches = kept
         self._changed()
@@ -70,15 +71,12 @@ class Announcer:
 
     def stop(self) -> None:
         for watch in self._watches:
-            if watch.task is not None:
-                watch.task.cancel()
+            watch.task.cancel()
 
-    async def _check(self, watch: _Watch) -> None:
-        check = watch.announcement.health
-        streak = watch.streak
+    async def _check(self, check: HealthCheck, spec: EndpointSpec, streak: Streak) -> None:
         eager = True
         while True:
-            good = await probe(watch.spec, check)
+            good = await probe(spec, check)
             if eager and good:
                 eager = False
                 streak.good = True

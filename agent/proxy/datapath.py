@@ -29,8 +29,9 @@ from agent.proxy.overload import OverloadGuard
 from agent.proxy.paused_sockets import PausedSockets
 from agent.proxy.plugins.host import PluginHost
 from agent.proxy.routing import endpoint as outcome
+from agent.proxy.routing.balance import Random
 from agent.proxy.routing.cluster import Cluster
-from agent.proxy.routing.config import Retries
+from agent.proxy.routing.config import Retries, balancing_key
 from agent.proxy.routing.endpoint import Endpoint
 from agent.proxy.routing.predictive.cluster import PredictiveCluster
 from agent.proxy.routing.stall import StallDetector
@@ -106,7 +107,7 @@ class RoutePolicy:
         self.health_path = cluster.service.health.path.encode()
         self.relays = cluster.name == OWNERS
         """Whether requests go on unchanged to another instance of the application."""
-        self.hash_on = cluster.service.balance.hash_on if cluster.service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""
+        self.hash_on = balancing_key(cluster.service)
         self.reads_prompts: bool = cluster.reads_prompts or any(limiter.counts_tokens for limiter in target.limits)
         self.predictive = cluster if isinstance(cluster, PredictiveCluster) else None
         concurrency = cluster.service.concurrency
@@ -224,7 +225,7 @@ class DataPath:
         """The last head had a request or trace id. The next probably has one too, so hashing it for the memo would be wasted."""
         self._heads: dict[bytes, RequestHead] = {}
         self._seen: set[int] = set()
-        self._rng = 0x9E3779B97F4A7C15
+        self._random = Random(0)
         self._request_number = 0
         self._request_prefix = self._request_page = b""
         self._date = b""
@@ -232,8 +233,8 @@ class DataPath:
 
     def seed(self, seed: int) -> None:
         """Seed the request ID prefix and the generator used for splits, sampling and jitter."""
-        self._rng = (seed & 0xFFFFFFFFFFFFFFFF) or 1
-        self._request_prefix = b"%016x" % self._rng
+        self._random = Random(seed)
+        self._request_prefix = b"%016x" % (seed & 0xFFFFFFFFFFFFFFFF)
         self._request_page = b""
 
     def _limit_buffers(self) -> None:
@@ -242,13 +243,8 @@ class DataPath:
             connection.limit_buffers()
 
     def random_u32(self) -> int:
-        """Return the next xorshift value, which is cheap and random enough for splits and sampling."""
-        x = self._rng
-        x ^= (x << 13) & 0xFFFFFFFFFFFFFFFF
-        x ^= x >> 7
-        x ^= (x << 17) & 0xFFFFFFFFFFFFFFFF
-        self._rng = x
-        return x >> 32
+        """Cheap, and random enough for splits and sampling."""
+        return self._random.u32()
 
     def request_id(self) -> bytes:
         """Return a new X-Request-Id: a per-process prefix and a sequence number. OpenSearch refuses any but 32 hexadecimal digits."""
@@ -368,11 +364,7 @@ class DataPath:
         return min(max(when - (date if date is not None else self.wall()), 0.0), 300.0)
 
     def service_counters(self, name: str) -> ServiceCounters:
-        counters = self.counters.get(name)
-        if counters is None:
-            counters = ServiceCounters(name)
-            self.counters[name] = counters
-        return counters
+        return self.counters.get(name) or self.counters.setdefault(name, ServiceCounters(name))
 
     def policy_for(self, target: RouteTarget, service: str, destination: RouteTarget | None = None) -> RoutePolicy:
         """The policy of a route towards one service (the route's own, or one that a split or plugin chose)."""

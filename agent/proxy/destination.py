@@ -17,10 +17,10 @@ from agent.proxy.inference.core.token_use import may_use_tokens
 from agent.proxy.plugins.changes import Decision
 from agent.proxy.plugins.host import RequiredPluginFault, Rewritten
 from agent.proxy.routing.cluster import Cluster
+from agent.proxy.routing.config import BY_SHARD
 from agent.proxy.routing.endpoint import hash_of
 from agent.proxy.routing.keys import hash_source
 from agent.proxy.routing.ratelimit import Limiter
-from agent.proxy.routing.shift import BY_SHARD
 from agent.proxy.routing.table import Answer, RouteTarget
 from agent.proxy.shards.shard_set import ShardUse
 from agent.proxy.sink import Failure

@@ -50,6 +50,11 @@ from agent.runtime.sockets import reset
 _CRLF: Final = b"\r\n"
 
 
+def _interim_lines(head: ResponseHead, dropped_flags: int) -> bytes:
+    dropped_flags |= f.CONNECTION | f.CONTENT_LENGTH | f.TRANSFER_ENCODING
+    return _CRLF.join([head.status_line, *[field.line for field in head.fields if not field.flags & dropped_flags], b""])
+
+
 class Source(ResponseSink):
     """A sink that several exchanges read from, that is, a cache fill."""
 
@@ -321,11 +326,7 @@ class Exchange(Reply):
 
     def on_informational(self, head: ResponseHead) -> None:
         if self.head.minor == 1 and not self.answered and not self.preflight_only and not self.connection.is_congested():
-            lines = [head.status_line]
-            for field in head.fields:
-                if not field.flags & (f.CONNECTION | f.HOP | f.CONTENT_LENGTH | f.TRANSFER_ENCODING):
-                    lines.append(field.line)
-            self.transport.write(_CRLF.join(lines) + b"\r\n\r\n")
+            self.transport.write(_interim_lines(head, f.HOP) + _CRLF)
 
     def on_response(self, head: ResponseHead) -> None:
         if self.over:
@@ -488,14 +489,9 @@ class Exchange(Reply):
             self.withhold(Failure(502, flags.UPSTREAM_PROTOCOL_ERROR, "the upstream switched protocols without being asked to"))
             return
         self.status = 101
-        lines = [head.status_line]
-        for field in head.fields:
-            if not field.flags & (f.CONNECTION | f.CONTENT_LENGTH | f.TRANSFER_ENCODING):
-                lines.append(field.line)
-        lines.append(b"Connection: upgrade")
         if self.path.on_upgraded is not None:
             self.path.on_upgraded(self)
-        self.open_tunnel(_CRLF.join(lines) + b"\r\n\r\n")
+        self.open_tunnel(_interim_lines(head, 0) + b"Connection: upgrade\r\n\r\n")
 
     def open_tunnel(self, raw: bytes) -> None:
         self.answered = True
@@ -545,11 +541,11 @@ class Exchange(Reply):
         if forward is None:  # the tunnel is suspended, and the transport had read this already
             self.held_body.append(data)
             return
-        if forward.winner is None or forward.winner.connection is None:
+        upstream = self._tunnel_upstream()
+        if upstream is None:
             return
         if looks_like_close(data):
             self._note_closing(CLIENT)
-        upstream = forward.winner.connection
         upstream.transport.write(data)
         forward.touch()
         self.tunnel_input_at = self.path.now
@@ -560,11 +556,9 @@ class Exchange(Reply):
 
     def on_tunnel_eof(self) -> None:
         """Propagate the client's half-close to the upstream."""
-        forward = self.forward
-        if forward is not None and forward.winner is not None and forward.winner.connection is not None:
-            transport = forward.winner.connection.transport
-            if transport.can_write_eof() and not transport.is_closing():
-                transport.write_eof()
+        upstream = self._tunnel_upstream()
+        if upstream is not None and upstream.transport.can_write_eof() and not upstream.transport.is_closing():
+            upstream.transport.write_eof()
         self._tunnel_ended(CLIENT)
 
     def note_planned_close(self) -> None:
@@ -583,14 +577,12 @@ class Exchange(Reply):
         """Record EOF from one side, and close the tunnel once both have ended."""
         self._note_closing(side)
         self.tunnel_ends |= side
-        forward = self.forward
-        if (
-            self.tunnel_ends == UPSTREAM | CLIENT
-            and forward is not None
-            and forward.winner is not None
-            and forward.winner.connection is not None
-        ):
-            forward.winner.connection.transport.close()
+        if self.tunnel_ends == UPSTREAM | CLIENT and (upstream := self._tunnel_upstream()) is not None:
+            upstream.transport.close()
+
+    def _tunnel_upstream(self) -> UpstreamConnection | None:
+        winner = None if self.forward is None else self.forward.winner
+        return None if winner is None else winner.connection
 
     # -- flow control and completion
 
@@ -635,14 +627,16 @@ class Exchange(Reply):
         self.fail(failure)
 
     def cancel_upstream(self) -> None:
-        source = self.source
-        if source is not None:
-            self.source = None
-            source.reader_left(self)
+        self._leave_source()
         forward = self.forward
         if forward is not None:
             self.forward = None
             forward.cancel()
+
+    def _leave_source(self) -> None:
+        source, self.source = self.source, None
+        if source is not None:
+            source.reader_left(self)
 
     def finish(self, keep: bool) -> None:
         """Complete the exchange: record metrics, write the access log and release the connection."""
@@ -688,10 +682,7 @@ class Exchange(Reply):
             self._end_plugins()
         self.forward = None
         self.other_version = None
-        source = self.source
-        if source is not None:
-            self.source = None
-            source.reader_left(self)
+        self._leave_source()
         if self.next_waiter is not None:
             self._notify_waiter()
         self.connection.exchange_done(keep)

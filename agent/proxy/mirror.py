@@ -203,7 +203,7 @@ class MirrorRequest(ResponseSink):
         path.mirrors_in_flight += 1
         path.mirror_bytes += len(body)
 
-    def _over(self) -> None:
+    def on_end(self, trailers: list[Field]) -> None:
         path, meter = self._path, self._meter
         path.mirrors_in_flight -= 1
         path.mirror_bytes -= self._size
@@ -226,11 +226,8 @@ class MirrorRequest(ResponseSink):
         if self._meter is not None:
             self._meter.feed(piece)
 
-    def on_end(self, trailers: list[Field]) -> None:
-        self._over()
-
     def on_abort(self, failure: Failure) -> None:
-        self._over()
+        self.on_end([])
 
     def on_failed(self, failure: Failure) -> None:
-        self._over()
+        self.on_end([])

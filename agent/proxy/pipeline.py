@@ -32,7 +32,7 @@ from agent.proxy.plugins.request_run import AwaitedHooks, EndHooks
 from agent.proxy.plugins.response_filter import FilteredResponse
 from agent.proxy.plugins.text_hooks import is_model_call
 from agent.proxy.plugins.verdict import decode_verdict
-from agent.proxy.reply import Downstream, Relayer
+from agent.proxy.reply import Relayer
 from agent.proxy.routing.deadline import deadline_of
 from agent.proxy.routing.endpoint import hash_of
 from agent.proxy.routing.keys import hash_source
@@ -77,6 +77,8 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> RequestPla
     simple = head.method == b"POST" or (
         not head.flags & _PLAN_VARIES and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
     )
+    if head.method == b"CONNECT":
+        return _tunnel_plan(listener_context, head)
     if simple and not table.by_fields and len(head.line) <= PLAN_LINE_BYTES_MAX:
         if listener_context.plans_of is not table or len(listener_context.plans) >= PLANS_MAX:
             listener_context.plans = {}
@@ -88,15 +90,11 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> RequestPla
             key += site_key_suffix(head)
         known = listener_context.plans.get(key)
         if known is None:
-            if head.method == b"CONNECT":
-                return _tunnel_plan(listener_context, head)
             known = _plan(listener_context, head)
             if listener_context.plans_have_keys or not known.cacheable:
                 listener_context.plans[key] = known
             else:
                 listener_context.plans_have_keys = True
-    elif head.method == b"CONNECT":
-        return _tunnel_plan(listener_context, head)
     else:
         known = _plan(listener_context, head)
     head.prefix = b""
@@ -154,13 +152,7 @@ def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: R
     return plan
 
 
-def start(connection: Downstream, head: RequestHead, plan: RequestPlan, started: float) -> Exchange:
-    """Create an exchange and prepare it for `run`."""
-    exchange = Exchange(connection, head, plan, started)
-    return prepare(exchange)
-
-
-def prepare(exchange: Exchange) -> Exchange:
+def prepare(exchange: Exchange) -> None:
     """Set up a new exchange of either HTTP version for `run`."""
     connection = exchange.connection
     head = exchange.head
@@ -191,7 +183,6 @@ def prepare(exchange: Exchange) -> Exchange:
             exchange.respond_with_explanation()
     if head.flags & f.REQUEST_ID:
         exchange.request_id = head.get(b"x-request-id") or b""
-    return exchange
 
 
 def _is_for_other_port(exchange: Exchange) -> bool:

@@ -345,21 +345,18 @@ class Reply(ResponseSink):
         if self.bodyless or not piece:
             return
         self.bytes_out += len(piece)
-        pending = self.pending
+        pending, self.pending = self.pending, b""
         transport = self.transport
         if self.chunked_out:
             if len(piece) <= COPY_MAX:
                 transport.write(pending + encode_chunk(piece))
             else:
                 transport.writelines([pending + b"%x\r\n" % len(piece), piece, _CRLF])
-            self.pending = b""
         elif not pending:
             transport.write(piece)
         elif len(piece) <= COPY_MAX:
-            self.pending = b""
             transport.write(pending + piece)
         else:
-            self.pending = b""
             transport.writelines([pending, piece])
 
     def send_end(self, trailers: list[Field]) -> None:
@@ -369,11 +366,7 @@ class Reply(ResponseSink):
         pending = self.pending
         self.pending = b""
         if self.chunked_out and not self.bodyless:
-            if trailers:
-                lines = [field.line for field in trailers]
-                pending += b"0\r\n" + _CRLF.join(lines) + b"\r\n\r\n"
-            else:
-                pending += LAST_CHUNK
+            pending += _CRLF.join([b"0", *[field.line for field in trailers], _CRLF]) if trailers else LAST_CHUNK
         if pending:
             self.transport.write(pending)
         self.finish(self.keep)

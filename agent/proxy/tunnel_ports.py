@@ -16,14 +16,12 @@ def is_other_port(authority: str, target: RouteTarget, table: RouteTable, cluste
         return False
     if not is_tunnel and any(_reaches_sidecars(clusters[name].service) for name in target.destinations):
         return False
-    if any(endpoint.port == port for name in target.destinations for endpoint in clusters[name].endpoints):
-        return False
-    if authority in (host.lower() for host in routes.service.hosts):
+    ports = {endpoint.port for name in target.destinations for endpoint in clusters[name].endpoints}
+    if port in ports or authority in (host.lower() for host in routes.service.hosts):
         return False
     for route, (matcher, candidate) in zip(routes.service.routes, routes.routes, strict=True):
         if candidate is target and ((is_tunnel and route.match.methods) or authority in matcher.hosts):
             return False
-    ports = {endpoint.port for name in target.destinations for endpoint in clusters[name].endpoints}
     if port == 443 and any(known % 1000 == 443 for known in ports):
         return False  # the default HTTPS port in front of 8443 or similar
     return bool(ports)

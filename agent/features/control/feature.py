@@ -21,6 +21,7 @@ from agent.fleet.control.client import ControlClient, Identity
 from agent.fleet.control.core import topics
 from agent.fleet.control.core.sections import ApplicationMetrics, ReplicaReport
 from agent.fleet.control.document_cache import DocumentCache
+from agent.fleet.control.shifts import CHECK_COMMAND
 from agent.fleet.control.tallies import Tallies
 from agent.fleet.control.traffic_shifts import TrafficShifts
 from agent.fleet.control.waking import WakingServices
@@ -30,7 +31,6 @@ from agent.framework.feature import Feature
 from agent.framework.metrics import Families
 from agent.framework.stream_security import secured
 from agent.proxy.agent_state import LoadReport
-from agent.proxy.routing.shift import CHECK_COMMAND
 from agent.runtime.resource_usage import ResourceUsage
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import msgspec
 from aiohttp import web
 
 from agent.admin.api import AdminApi, RequestError, json_response
-from agent.proxy.routing.decision import RouteDecision, RouteRequest, decide
+from agent.features.routing.decision import RouteDecision, RouteRequest, decide
 from agent.runtime.routes import Route
 
 INFERENCE: Final = "ai_inference"

@@ -8,10 +8,10 @@ from aiohttp import web
 from agent.core.models.lifecycle import Lifecycle
 from agent.core.schema import Named
 from agent.features.routing.model import BALANCING_MODEL
+from agent.features.routing.summary import ModelReport, ModelSummary, summarize
 from agent.fleet.coordinator.part import Context, Part
 from agent.fleet.coordinator.record import live_reports
 from agent.fleet.coordinator.report import Section
-from agent.proxy.inference.core.summary import ModelReport, ModelSummary, summarize
 from agent.runtime.routes import Route
 
 SECTION: Final = Section("inference", list[ModelReport])

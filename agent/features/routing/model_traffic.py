@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from agent.features.routing import metrics
+from agent.features.routing.summary import ModelReport, RateWindow, summarize
 from agent.framework.metrics import Families
 from agent.proxy.datapath import DataPath
 from agent.proxy.inference.core.server_load import ServerLoad
 from agent.proxy.inference.core.service import ModelService, model_service
-from agent.proxy.inference.core.summary import ModelReport, RateWindow, summarize
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.predictive.cluster import PredictiveCluster
 from agent.proxy.upstream.server_poller import ServerPolling

@@ -4,7 +4,7 @@ import msgspec
 
 from agent.core.tally import Tally, Thresholds, owners_of
 from agent.proxy.datapath import DataPath
-from agent.proxy.routing.shift import balancing_key
+from agent.proxy.routing.config import balancing_key
 
 
 class Tallies:

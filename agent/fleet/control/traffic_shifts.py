@@ -8,9 +8,9 @@ import msgspec
 from msgspec.structs import replace
 
 from agent.fleet.control.core import topics
+from agent.fleet.control.shifts import LOOKING_UP, Shift, is_discovered, shift_error, shifted, why_immovable
 from agent.proxy.agent_state import AgentState
 from agent.proxy.listener_context import INGRESS
-from agent.proxy.routing.shift import LOOKING_UP, Shift, is_discovered, shift_error, shifted, why_immovable
 from agent.proxy.routing.table import RouteTable
 
 if TYPE_CHECKING:

@@ -32,10 +32,10 @@ from agent.fleet.control.core.sections import (
     Vitals,
     is_placeholder,
 )
+from agent.fleet.control.shifts import Shift
 from agent.fleet.coordinator.anomaly.observations import InsightsReport
 from agent.fleet.coordinator.failure.budget import RetirementReport
 from agent.fleet.discovery.messages import Declaration
-from agent.proxy.routing.shift import Shift
 
 SAMPLES: Final = "samples."
 """With a model's name, the section that has its training samples."""

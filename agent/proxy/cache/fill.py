@@ -55,12 +55,16 @@ class Fill(Flight):
                 self.unshared = [field for field in head.fields if field.flags & SET_COOKIE]
                 if self._serve_stale(stale, now, head.status, answered=True):
                     return
+        self._store_or_pass_on(head, stale, now, head.status)
+
+    def _store_or_pass_on(self, head: ResponseHead, replaced: Entry | None, now: float, upstream_status: int) -> None:
         decision = storage_of(self.path, self.policy, self.head, head, now)
-        self._record_decision(decision)
+        if self.leader is not None:
+            self.leader.note_storage(decision)
         if decision.store:
-            self._start_readers(self._begin(head, decision, now), now, head.status)
+            self._start_readers(self._begin(head, decision, now), now, upstream_status)
         else:
-            self._pass_on(head, stale, now, decision.rule)
+            self._pass_on(head, replaced, now, decision.rule)
 
     def _begin(self, head: ResponseHead, decision: Storage, now: float) -> Entry:
         policy = self.policy
@@ -123,15 +127,9 @@ class Fill(Flight):
         if not completes(part, head):
             self._refetch_without(part)
             return
-        whole = completed(part, head)
-        decision = storage_of(self.path, self.policy, self.head, whole, now)
-        self._record_decision(decision)
         if part.first > 0:
             self.tail = part.body
-        if decision.store:
-            self._start_readers(self._begin(whole, decision, now), now, head.status)
-        else:
-            self._pass_on(whole, part, now, decision.rule)
+        self._store_or_pass_on(completed(part, head), part, now, head.status)
         if part.first == 0:
             for piece in part.body:
                 self.on_body(piece)
@@ -145,10 +143,6 @@ class Fill(Flight):
             forward.cancel()
         self.fwd = b"uri-miss"
         self.leaver.refetch(self)
-
-    def _record_decision(self, decision: Storage) -> None:
-        if self.leader is not None:
-            self.leader.note_storage(decision)
 
     def _on_validated(self, stale: Entry, head: ResponseHead, now: float) -> None:
         merged = merge_304(stale, head, self.head, self.policy.cache, self.requested_at, now)
@@ -213,10 +207,7 @@ class Fill(Flight):
 
     def _serve_stale(self, stale: Entry, now: float, status: int, *, answered: bool) -> bool:
         """Serve the stale entry to each reader that accepts it. Returns True if no reader is left to receive the error."""
-        served = []
-        for reader in self.readers:
-            if may_serve_stale_on_error(stale, reader.head, now, answered):
-                served.append(reader)
+        served = [reader for reader in self.readers if may_serve_stale_on_error(stale, reader.head, now, answered)]
         for reader in served:
             self.readers.remove(reader)
             reader.source = None
@@ -234,10 +225,7 @@ class Fill(Flight):
     def _reader_with_same_credentials(self) -> Exchange | None:
         """Return a reader that may receive an unshareable response in the leader's place."""
         credentials = credentials_of(self.head, self.policy.cache)
-        for reader in self.readers:
-            if credentials_of(reader.head, self.policy.cache) == credentials:
-                return reader
-        return None
+        return next((reader for reader in self.readers if credentials_of(reader.head, self.policy.cache) == credentials), None)
 
     def _release_mismatched(self, readers: list[Exchange], entry: Entry) -> None:
         """Release readers that select another variant.

@@ -112,13 +112,10 @@ class Lookup(WaiterDispatcher):
             return False  # the response may renew the cookie, which a background request would lose
         path.store.on_hit(entry)
         entry.hits += 1
-        if verdict.kind == HIT:
-            exchange.outcome = counters.HIT
-            serve_entry(exchange, entry, now, cache_status.hit(entry, now))
-        else:
-            exchange.outcome = counters.STALE
+        exchange.outcome = counters.HIT if verdict.kind == HIT else counters.STALE
+        serve_entry(exchange, entry, now, cache_status.hit(entry, now))
+        if verdict.kind == HIT_STALE:
             policy.counters.stale_served += 1
-            serve_entry(exchange, entry, now, cache_status.hit(entry, now))
             self._revalidate_in_background(exchange, policy, entry, flight)
         return True
 

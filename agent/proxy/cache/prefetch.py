@@ -22,6 +22,7 @@ from agent.cache.prefetch.planner import Planner
 from agent.cache.prefetch.status import PrefetchStatus, Trainings
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
+from agent.core.http.parameters import cookie_value
 from agent.core.models.forest import Forest
 from agent.proxy.datapath import DataPath
 from agent.proxy.exchange import Exchange
@@ -56,9 +57,9 @@ class ServicePlan:
         """Training runs whose ranker was adopted (`taken`) or was no better than the current one (`kept`)."""
         self.given = False
         """Whether the ranker was installed at run time."""
-        kind, _, self._name = policy.visitor.partition(":")
-        self._field = self._name.lower().encode("latin-1") if kind == "header" else b"cookie" if kind == "cookie" else b""
+        kind, _, name = policy.visitor.partition(":")
         self._cookie = kind == "cookie"
+        self._field = (name if self._cookie else name.lower()).encode("latin-1", "replace")
         self._requests: OrderedDict[bytes, RequestTemplate] = OrderedDict()
         """Ordered from least to most recently requested."""
         self._head: RequestHead | None = None
@@ -103,14 +104,8 @@ class ServicePlan:
             peer = connection.transport.get_extra_info("peername") if connection.transport is not None else None
             # A new connection may reuse this object's ID, but is unlikely to reuse its port as well.
             return b"%d %d" % (id(connection), peer[1] if isinstance(peer, tuple) else 0)
-        value: bytes | None = exchange.head.get(self._field)
-        if value is None or not self._cookie:
-            return value or b""
-        for pair in value.split(b";"):
-            name, _, text = pair.strip().partition(b"=")
-            if name.decode("latin-1") == self._name:
-                return text
-        return b""
+        value = cookie_value(exchange.head, self._field) if self._cookie else exchange.head.get(self._field)
+        return value or b""
 
     def wanted(self, exchange: Exchange, cache: CachePolicy, entry: Entry | None, held: bool) -> list[tuple[bytes, RequestTemplate]]:
         """Record a request and return the keys to prefetch, each with its request details."""

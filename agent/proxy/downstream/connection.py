@@ -256,7 +256,8 @@ class ClientConnection(Downstream):
                 self._refuse(error.status, flags.BODY_TOO_LARGE, error.reason)
                 return False
             self.body_complete = False
-        exchange = pipeline.start(self, head, plan, started)
+        exchange = Exchange(self, head, plan, started)
+        pipeline.prepare(exchange)
         self.exchange = exchange
         if not self.body_complete and rest:
             # Decode the body bytes that arrived with the head first, so that a small request enters the pipeline complete.

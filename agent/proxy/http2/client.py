@@ -135,9 +135,7 @@ class ClientStream(UpstreamConnection):
         if user is None:
             return
         try:
-            if self.session.long_values:
-                headers = self._with_long_values(headers)
-            head = self.session.decoder.decode(headers, self.method, self.head_bytes_max)
+            head = self.session.decoder.decode(self._with_long_values(headers), self.method, self.head_bytes_max)
         except BadMessage as error:
             self._bad(error.reason)
             return
@@ -161,9 +159,7 @@ class ClientStream(UpstreamConnection):
 
     def on_trailers(self, headers: Received) -> None:
         try:
-            if self.session.long_values:
-                headers = self._with_long_values(headers)
-            trailers = parse_trailers(headers, self.head_bytes_max, self.header_count_max)
+            trailers = parse_trailers(self._with_long_values(headers), self.head_bytes_max, self.header_count_max)
         except BadMessage as error:
             self._bad(error.reason)
             return
@@ -173,6 +169,8 @@ class ClientStream(UpstreamConnection):
 
     def _with_long_values(self, headers: Received) -> Received:
         long_values = self.session.long_values
+        if not long_values:
+            return headers
         if not self.is_grpc and any(value in long_values for _, value in headers):
             raise BadMessage(502, f"a field of more than {STRING_BYTES_MAX} bytes")
         return with_long_values(headers, long_values, self.head_bytes_max)

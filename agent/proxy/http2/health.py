@@ -6,6 +6,7 @@ from typing import Final
 from agent.proxy.http.config import HttpLimits
 from agent.proxy.http.flow_control import WindowBudget
 from agent.proxy.http2.session import Received, Session
+from agent.proxy.otlp.wire import part
 from agent.proxy.routing.config import HealthCheck
 
 _SERVING: Final = b"\x08\x01"
@@ -14,12 +15,7 @@ _SERVING: Final = b"\x08\x01"
 
 def _check_request(service: bytes) -> bytes:
     """A length-prefixed HealthCheckRequest."""
-    prefix = [0x0A]
-    size = len(service)
-    while size > 0x7F:
-        prefix.append(size & 0x7F | 0x80)
-        size >>= 7
-    message = bytes([*prefix, size]) + service if service else b""
+    message = part(b"\x0a", service) if service else b""
     return b"\x00" + len(message).to_bytes(4, "big") + message
 
 

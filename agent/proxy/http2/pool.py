@@ -1,6 +1,7 @@
 """The HTTP/2 connections to one endpoint. They are dialled by the endpoint's `Pool`, so its limits, DNS and TLS settings apply."""
 
 from collections import OrderedDict
+from functools import partial
 from typing import Final
 
 from agent.core.http.fields import Field
@@ -137,10 +138,7 @@ class PooledSession(ClientSession):
         self._watch: FlowWatch | None = None
         transport = connection.transport
         if isinstance(transport, TlsTransport) and transport.is_tunnel:
-            self._watch = FlowWatch(transport, self.retire, self._on_dead)
-
-    def _on_dead(self) -> None:
-        self.finish(DROPPED)
+            self._watch = FlowWatch(transport, self.retire, partial(self.finish, DROPPED))
 
     def on_settings(self, streams_max: int) -> None:
         if streams_max >= 0:

@@ -283,6 +283,14 @@ class Session:
                 self._blocked.discard(stream_id)
                 self.on_backpressure(stream_id, blocked=False)
 
+    def _submit(self, send: Callable[..., object], *arguments: object) -> None:
+        """For the frames that few requests need."""
+        self.schedule_flush()
+        try:
+            send(*arguments)
+        except EngineError:
+            return
+
     def send_request(self, headers: Headers, end: bool) -> int:
         """The new stream's id, or 0 if the connection accepts no more."""
         self.schedule_flush()
@@ -300,11 +308,7 @@ class Session:
             return
 
     def send_informational(self, stream_id: int, headers: Headers) -> None:
-        self.schedule_flush()
-        try:
-            self._engine.send_informational(stream_id, headers)
-        except EngineError:
-            return
+        self._submit(self._engine.send_informational, stream_id, headers)
 
     def send_data(self, stream_id: int, data: bytes) -> None:
         self.schedule_flush()
@@ -360,27 +364,15 @@ class Session:
 
     def send_probe(self) -> None:
         """Make the peer reply. An empty SETTINGS frame serves as a PING that gRPC servers do not count towards `too_many_pings`."""
-        self.schedule_flush()
-        try:
-            self._engine.send_empty_settings()
-        except EngineError:
-            return
+        self._submit(self._engine.send_empty_settings)
 
     def set_window(self, stream_id: int, size: int) -> None:
         """Set a stream's receive window."""
-        self.schedule_flush()
-        try:
-            self._engine.set_window(stream_id, size)
-        except EngineError:
-            return
+        self._submit(self._engine.set_window, stream_id, size)
 
     def reset(self, stream_id: int, error_code: int) -> None:
         """Reset the stream, discarding its queued output."""
-        self.schedule_flush()
-        try:
-            self._engine.reset(stream_id, error_code)
-        except EngineError:
-            return
+        self._submit(self._engine.reset, stream_id, error_code)
 
     def reset_when_sent(self, stream_id: int, error_code: int) -> None:
         """Reset the stream after its queued output has been written."""
@@ -400,11 +392,7 @@ class Session:
 
     def send_goaway(self, last_stream_id: int) -> None:
         """The session finishes when its remaining streams have closed."""
-        self.schedule_flush()
-        try:
-            self._engine.send_goaway(last_stream_id)
-        except EngineError:
-            return
+        self._submit(self._engine.send_goaway, last_stream_id)
 
     def queued(self, stream_id: int) -> int:
         """Body bytes that wait to be written."""

@@ -300,12 +300,10 @@ class ModelCall(ResponseSink):
             self._report_first_failure()
 
     def _adapt_and_send(self, body: bytes, complete: bool) -> None:
-        if self._chain.failed is None:
-            if not self._try_known_owner(body, complete):
-                self._rename_and_send(body, complete)
-        elif self._request.stored_id and not self._request.is_retrieval:
+        is_fallback = self._chain.failed is not None
+        if is_fallback and self._request.stored_id and not self._request.is_retrieval:
             self._probe()
-        else:
+        elif is_fallback or not self._try_known_owner(body, complete):
             self._rename_and_send(body, complete)
 
     def _rename_and_send(self, body: bytes, complete: bool) -> None:

@@ -70,7 +70,7 @@ class ServerMux(MuxSession):
         self._streams_max: int = self.path.http.sidecar_streams_max
         self._accepting = True
         self._last_id = 0
-        self._alarm = Alarm(self._on_deadline)
+        self._alarm = Alarm(lambda now: self.begin_drain())
         self._watch = InboundFlowWatch(transport, self._on_dead)
         self.path.connections.add(self)
         self._caller = caller
@@ -144,9 +144,6 @@ class ServerMux(MuxSession):
             return
         self.idle_since = self.path.clock()
         self.path.wheel.arm(self._alarm, self.idle_since + IDLE_S)
-
-    def _on_deadline(self, now: float) -> None:
-        self.begin_drain()
 
     def begin_drain(self) -> None:
         """Make the client reconnect for new streams."""

@@ -15,8 +15,8 @@ REMOTE: Final = 0x200
 TEXT_BYTES_MAX: Final = 2048
 """Longer strings are truncated."""
 
-_KEYS_MAX: Final = 1024
 _keys: Final[dict[str, bytes]] = {}
+"""The agent's own code names every attribute, so they are few."""
 
 
 def varint(number: int) -> bytes:
@@ -47,8 +47,6 @@ def attribute(key: str, value: str | bytes | int) -> bytes:
     """Encode a KeyValue without its enclosing field tag."""
     known = _keys.get(key)
     if known is None:
-        if len(_keys) >= _KEYS_MAX:
-            _keys.clear()
         known = _keys[key] = part(b"\x0a", key.encode("utf-8", "replace"))
     if isinstance(value, bool):
         any_value = b"\x10" + varint(value)
@@ -108,12 +106,9 @@ def request(resource: list[bytes], scope: str, version: str, schema: str, spans:
 
 def rejected(response: bytes) -> tuple[int, str]:
     """Return the rejected span count and message of an ExportTraceServiceResponse. Malformed data counts as no rejections."""
-    count, message = 0, b""
     found = _fields(_fields(response).get(1, b""))
-    if 1 in found:
-        count, _ = _number(found[1], 0)
-    message = found.get(2, b"")
-    return count, message.decode("utf-8", "replace")
+    count, _ = _number(found.get(1, b""), 0)
+    return count, found.get(2, b"").decode("utf-8", "replace")
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:

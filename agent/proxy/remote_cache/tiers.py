@@ -199,7 +199,7 @@ class ResponseTiers:
                 except TierError as error:
                     self._copies.stats.wrote(tier.name, error.reason)
                     if held and lease is not None:
-                        self._spawn(self._release(key, lease.token))
+                        self._spawn(tier.release(key, lease.token))
                 else:
                     self._copies.stats.wrote(tier.name, type(done).__name__.lower())
         if lease is not None and all(key.key != lease.key for key, _, _ in items):
@@ -207,15 +207,12 @@ class ResponseTiers:
 
     def release(self, service: str, lease: TierLease) -> None:
         """Release an unused lease in the background."""
-        self._spawn(self._release(Key(space_of(service), lease.key), lease.token))
+        self._spawn(self._tiers[0].release(Key(space_of(service), lease.key), lease.token))
 
-    async def _release(self, key: Key, token: int) -> None:
-        await self._tiers[0].release(key, token)
-
-    def _spawn(self, operation: Awaitable[None]) -> None:
+    def _spawn(self, operation: Awaitable[object]) -> None:
         self._writes.start(self._quietly(operation))
 
-    async def _quietly(self, operation: Awaitable[None]) -> None:
+    async def _quietly(self, operation: Awaitable[object]) -> None:
         try:
             await operation
         except TierError as error:

@@ -20,11 +20,9 @@ VNODES_FACTOR_MAX: Final = 64
 """Heavier endpoints get at most this many times as many points."""
 MAGLEV_SIZE: Final = 2039
 MAGLEV_SIZE_LARGE: Final = 65_537
+"""Prime table sizes (Eisenbud et al., NSDI 2016); the large one from 20 endpoints on."""
 MAGLEV_LAST_SLOTS: Final = 128
 """With this few free slots, comparing them all is faster than probing for one."""
-"""Prime table sizes (Eisenbud et al., NSDI 2016); the large one from 20 endpoints on."""
-
-
 _EIGHT: Final = Struct("<8Q")
 
 

@@ -3,8 +3,10 @@
 A pick compares two endpoints, never all. `agent.proxy.routing.endpoint_set` determines which are eligible.
 """
 
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable
+from itertools import accumulate
 from math import log2
 from typing import Any, Final
 
@@ -59,43 +61,28 @@ class StateOwners:
 
 
 class LatencyWindow:
-    """Recent latencies in logarithmic buckets: cheap to record, good enough for a percentile.
-
-    A latency histogram in two half-windows. Samples go into the newer half, and percentiles use both.
-    """
+    """A latency histogram in two half-windows. Samples go into the newer half, and percentiles use both."""
 
     def __init__(self) -> None:
         self._young = [0] * BUCKETS
-        self._old = [0] * BUCKETS
-        self.count = 0
-        self._old_count = 0
+        self._both = [0] * BUCKETS
 
     def record(self, latency_s: float) -> None:
-        index = 0 if latency_s <= _LOWEST_S else int(log2(latency_s / _LOWEST_S) * _PER_OCTAVE)
-        if index >= BUCKETS:
-            index = BUCKETS - 1
+        index = min(int(log2(max(latency_s / _LOWEST_S, 1.0)) * _PER_OCTAVE), BUCKETS - 1)
         self._young[index] += 1
-        self.count += 1
+        self._both[index] += 1
 
     def rotate(self) -> None:
         """Drop the older half-window and start a new one."""
-        self._old = self._young
-        self._old_count = self.count
+        self._both = self._young
         self._young = [0] * BUCKETS
-        self.count = 0
 
     def percentile(self, share: float) -> float:
         """Return the given quantile of recent latencies in seconds, or 0.0 with fewer than 20 samples."""
-        total = self.count + self._old_count
-        if total < 20:
+        seen = list(accumulate(self._both))
+        if seen[-1] < 20:
             return 0.0
-        wanted = share * total
-        seen = 0
-        for index in range(BUCKETS):
-            seen += self._young[index] + self._old[index]
-            if seen >= wanted:
-                return float(_LOWEST_S * 2.0 ** ((index + 1) / _PER_OCTAVE))
-        return float(_LOWEST_S * 2.0 ** (BUCKETS / _PER_OCTAVE))
+        return float(_LOWEST_S * 2.0 ** ((bisect_left(seen, share * seen[-1]) + 1) / _PER_OCTAVE))
 
 
 class RetryBudget:
@@ -117,8 +104,7 @@ class RetryBudget:
         return False
 
     def finish(self) -> None:
-        if self.spent > 0:
-            self.spent -= 1
+        self.spent = max(self.spent - 1, 0)
 
 
 class RetryEvidence:
@@ -191,8 +177,6 @@ class Cluster(EndpointSet):
 
     def inherit(self, old: Cluster, now: float) -> None:
         """Take over the runtime state of the cluster that this one replaces in a reload."""
-        self.in_flight = 0
-        self.unanswered = 0
         self.breaker.inherit(old.breaker)
         self.concurrency.inherit(old.concurrency)
         self.retry_evidence = old.retry_evidence

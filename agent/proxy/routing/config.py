@@ -465,3 +465,17 @@ class Service(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     request_headers: HeaderRules | None = None
     response_headers: HeaderRules | None = None
     dns: Dns = Dns()
+
+
+BY_SHARD = "shard,"
+"""Starts a `split_on` that only shifts use: the request's slot. The rest applies to requests without a shard key."""
+
+
+def takes_requests(service: Service) -> bool:
+    """Return whether the service has its own endpoints or can discover some."""
+    return bool(service.endpoints) or service.discovered or service.shards is not None
+
+
+def balancing_key(service: Service) -> str:
+    """Return the key by which the service keeps requests on one endpoint, and which must then keep them on one version."""
+    return service.balance.hash_on if service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""

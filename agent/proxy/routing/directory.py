@@ -28,10 +28,7 @@ class Directory:
 
     def update(self, announced: dict[str, list[tuple[str, EndpointSpec]]], states: dict[str, str], now: float) -> None:
         """Apply the (member, endpoint) pairs announced for each service, and the other members' `states`."""
-        present: dict[tuple[str, str, str], EndpointSpec] = {}
-        for service, rows in announced.items():
-            for member, spec in rows:
-                present[(service, member, spec.address)] = spec
+        present = {(service, member, spec.address): spec for service, rows in announced.items() for member, spec in rows}
         for key, spec in self._present.items():
             if key not in present:
                 self._lost[key] = (spec, now)

@@ -247,7 +247,7 @@ class EndpointSet:
             for endpoint in region.endpoints:
                 endpoint.rank = region.rank
             regions.append(region)
-        self.regions = sorted(regions, key=_rank_of)
+        self.regions = sorted(regions, key=lambda region: region.rank)
         if len(regions) > 1 and self.service.outlier.enabled:
             failover = self.failover or RegionFailover(self._random, self._on_region_change)
             failover.set_regions(self.regions)
@@ -500,10 +500,6 @@ class EndpointSet:
         events = list(self.events)
         self.events.clear()
         return events
-
-
-def _rank_of(region: Region) -> int:
-    return region.rank
 
 
 def _serving_among(endpoints: list[Endpoint], now: float) -> list[Endpoint]:

@@ -41,45 +41,31 @@ class KeySource:
     """Extracts a request's key from the first configured source that has one. The caller handles ``client``."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
-        self._kinds: list[int] = []
-        self._names: list[bytes] = []
-        self._paths: list[list[bytes]] = []
+        self._sources: list[tuple[int, bytes, list[bytes]]] = []
         for source in places:
             kind, _, name = source.partition(":")
-            self._kinds.append(_KINDS[kind])
-            self._names.append(name.lower().encode("latin-1") if kind == "header" else name.encode("latin-1"))
-            self._paths.append(name.encode("latin-1").split(b"/") if kind == "path" else [])
+            spelled = (name.lower() if kind == "header" else name).encode("latin-1")
+            self._sources.append((_KINDS[kind], spelled, spelled.split(b"/") if kind == "path" else []))
 
     def of(self, head: RequestHead) -> bytes | None:
         """Return the request's key in its plain spelling, or None."""
-        for index in range(len(self._kinds)):
-            kind = self._kinds[index]
-            value: bytes | None
-            if kind == HEADER:
-                value = head.get(self._names[index])
-            elif kind == COOKIE:
-                value = _unquoted(cookie_value(head, self._names[index]))
-            elif kind == QUERY:
-                value = query_value(head.target, self._names[index])
-            else:
-                value = _part(head.path.split(b"/"), self._paths[index]) or _loose_part(head.path, self._paths[index])
-            if value:
-                return plain_spelling(value)
-        return None
+        value = self._find(head, decoded=True)
+        return None if value is None else plain_spelling(value)
 
     def as_sent(self, head: RequestHead) -> bytes | None:
         """Return the key undecoded, as a set hashes it while its map is `raw`."""
-        for index in range(len(self._kinds)):
-            kind = self._kinds[index]
-            value: bytes | None
+        return self._find(head, decoded=False)
+
+    def _find(self, head: RequestHead, *, decoded: bool) -> bytes | None:
+        for kind, name, pattern in self._sources:
             if kind == HEADER:
-                value = head.get(self._names[index])
+                value = head.get(name)
             elif kind == COOKIE:
-                value = cookie_value(head, self._names[index])
+                value = _unquoted(cookie_value(head, name)) if decoded else cookie_value(head, name)
             elif kind == QUERY:
-                value = raw_query_value(head.target, self._names[index])
+                value = query_value(head.target, name) if decoded else raw_query_value(head.target, name)
             else:
-                value = _part(head.path.split(b"/"), self._paths[index])
+                value = _part(head.path.split(b"/"), pattern) or (_loose_part(head.path, pattern) if decoded else None)
             if value:
                 return value
         return None

@@ -14,13 +14,12 @@ from agent.cache.http.config import CachePolicy
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
 from agent.proxy.http.edits import HeaderEdits
-from agent.proxy.routing.config import Fault, HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split
+from agent.proxy.routing.config import Fault, HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split, takes_requests
 from agent.proxy.routing.effective import EffectiveSettings, Scope
 from agent.proxy.routing.match import Matcher, host_of, plain_path
 from agent.proxy.routing.path_patterns import has_dot_segment, readings
 from agent.proxy.routing.ratelimit import Limiter, limiters_for
 from agent.proxy.routing.rewrite import Rewriter, redirect_location
-from agent.proxy.routing.shift import takes_requests
 from agent.proxy.routing.text_validation import text_conflicts
 
 Answer = tuple[int, list[tuple[bytes, bytes]], bytes]

@@ -144,18 +144,8 @@ def _common_steps(record: RequestRecord) -> list[Step]:
         found = (record.age_s, record.fresh_for_s) if record.age_s or record.fresh_for_s else ()
         steps.append((record.lookup_at, "lookup", record.lookup_verdict, record.section, *found))
     if record.admitted_at:
-        steps.append(
-            (
-                record.admitted_at,
-                "admission",
-                record.admitted_to,
-                record.breaker,
-                record.in_flight,
-                record.concurrency_limit,
-                record.retries_in_flight,
-                None,
-            )
-        )
+        load = (record.in_flight, record.concurrency_limit, record.retries_in_flight)
+        steps.append((record.admitted_at, "admission", record.admitted_to, record.breaker, *load))
     if record.tried_at:
         compared = (record.first, record.first_cost, record.second, record.second_cost) if record.first else None
         steps.append((record.tried_at, "try", 1, record.tried, False, compared))

@@ -51,9 +51,7 @@ class CallerCounters:
         if len(self.sources) >= SOURCES_MAX:
             _, oldest = min([(source.called_at, name) for name, source in self.sources.items()])
             self.sources.pop(oldest).is_listed = False
-        created = Source()
-        self.sources[address] = created
-        return created
+        return self.sources.setdefault(address, Source())
 
     def deny_connection(self, now: float) -> None:
         self.connections.denied += 1
@@ -88,9 +86,7 @@ class InboundCounters:
             return self.of(identity, ANY_PORT)
         if len(self.callers) >= 2 * CALLERS_MAX and identity not in ("", OTHER_CALLERS):
             return self.of(OTHER_CALLERS, ANY_PORT)
-        created = CallerCounters(identity, port)
-        self.callers[identity, port] = created
-        return created
+        return self.callers.setdefault((identity, port), CallerCounters(identity, port))
 
     def set_application_port(self, port: int) -> None:
         self._application_port = port
@@ -98,8 +94,6 @@ class InboundCounters:
 
     def plain(self) -> CallerCounters:
         """The counters of an ingress listener that serves only plain HTTP."""
-        counters = self._plain
-        if counters is None:
-            counters = self.of("", self._application_port)
-            self._plain = counters
-        return counters
+        if self._plain is None:
+            self._plain = self.of("", self._application_port)
+        return self._plain

@@ -139,7 +139,7 @@ class Dialer:
             host, identity = route.host, route.identity
             if route.on_plaintext is not None:
                 try:
-                    await self._connect(protocol, host, port, alpn, timeout_s, identity, PROBE_S)
+                    await self._connect(protocol, host, port, alpn, timeout_s, identity, min(PROBE_S, timeout_s / 2 or PROBE_S))
                     return
                 except HandshakeFailed as error:
                     route.on_plaintext(str(error))
@@ -151,13 +151,8 @@ class Dialer:
             async with asyncio.timeout(timeout_s or None):
                 await _open(protocol, host, port, None, self._source)
             return
-        if (
-            identity
-            and port
-            and alpn == SHAREABLE
-            and self._tls is None
-            and await self._share(protocol, host, port, timeout_s, identity, probe_s)
-        ):
+        may_share = identity and port and alpn == SHAREABLE and self._tls is None
+        if may_share and await self._share(protocol, host, port, timeout_s, identity, probe_s):
             return
         queued_at = monotonic()
         async with self._handshakes:
@@ -168,7 +163,7 @@ class Dialer:
             try:
                 async with limit:
                     self._limits[limit] = asyncio.get_running_loop().time() + BUSY_TIMEOUTS_MAX * timeout_s
-                    await self._connect_securely(protocol, host, port, alpn, identity, min(probe_s, timeout_s / 2 or probe_s))
+                    await self._connect_securely(protocol, host, port, alpn, identity, probe_s)
             except TimeoutError:
                 self._timed_out_at = monotonic()
                 raise
@@ -194,12 +189,9 @@ class Dialer:
         shared, workload = self._connector.shared, self._connector.workload
         if shared is None or workload is None or not shared.may_share((host, port, identity)):
             return False
-        dial = partial(self._dial_shared, host, port, identity, min(probe_s, timeout_s / 2 or probe_s))
+        dial = partial(self._connect_securely, host=host, port=port, alpn=MUX_ALPN, identity=identity, probe_s=probe_s)
         async with asyncio.timeout(timeout_s or None):
             return await shared.connect(protocol, (host, port, identity), workload.client_context(), dial)
-
-    async def _dial_shared(self, host: str, port: int, identity: str, probe_s: float, protocol: Any) -> None:
-        await self._connect_securely(protocol, host, port, MUX_ALPN, identity, probe_s)
 
     async def _connect_securely(self, protocol: Any, host: str, port: int, alpn: str, identity: str, probe_s: float) -> None:
         connector = self._connector

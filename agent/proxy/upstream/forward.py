@@ -623,11 +623,10 @@ class Forward(AttemptOwner):
             return False
         if self.attempts_started > self.retries.attempts and not self._may_fail_over(attempt, now, code):
             return False
-        if attempt.sent and ((self.head.method not in IDEMPOTENT and not self._retries_call(attempt)) or not self.body_kept):
+        is_repeatable = self.head.method in IDEMPOTENT or self._retries_call(attempt)
+        if attempt.sent and (not is_repeatable or self.body_bytes > self.retries.body_bytes_max):
             return False
-        if attempt.sent and self.body_bytes > self.retries.body_bytes_max:
-            return False
-        if not attempt.sent and self.body_bytes and not self.body_kept:
+        if not self.body_kept and (attempt.sent or self.body_bytes):
             return False
         if (
             code == outcome.CONNECT_FAILURE

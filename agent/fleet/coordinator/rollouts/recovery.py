@@ -6,12 +6,12 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from agent.fleet.control.shifts import Shift
 from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.record import AgentRecord
 from agent.fleet.coordinator.rollouts.core.steps import RolloutPlan
 from agent.fleet.coordinator.rollouts.model import Rollout, RolloutEvent
 from agent.fleet.coordinator.store import lenient
-from agent.proxy.routing.shift import Shift
 
 REASON = "the coordinator has lost its state, and agents still have this split"
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from agent.core.tally import Thresholds
 from agent.fleet.control.core import topics
+from agent.fleet.control.shifts import CHECK_COMMAND, LOOKING_UP, Shift, is_discovered
 from agent.fleet.coordinator.audit import AuditEvent
 from agent.fleet.coordinator.fleet import AgentCommandError, Fleet
 from agent.fleet.coordinator.part import Context, Part
@@ -22,7 +23,6 @@ from agent.fleet.coordinator.rollouts.recovery import REASON, forgotten_shifts, 
 from agent.fleet.coordinator.rollouts.restarts import Watch, advance, chosen
 from agent.fleet.coordinator.rollouts.versions import with_shard_set
 from agent.fleet.coordinator.store.interfaces import Term
-from agent.proxy.routing.shift import CHECK_COMMAND, LOOKING_UP, Shift, is_discovered
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.task_set import TaskSet
 

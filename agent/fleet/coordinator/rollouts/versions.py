@@ -4,10 +4,10 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from agent.fleet.control.shifts import is_discovered
 from agent.fleet.coordinator.record import AgentRecord
 from agent.fleet.coordinator.rollouts.model import Rollout
 from agent.fleet.coordinator.workloads.traffic import Traffic, traffic_of
-from agent.proxy.routing.shift import is_discovered
 
 APPLICATION = "application"
 

@@ -5,9 +5,9 @@ import jsonschema
 import pytest
 
 from agent.app.reference import DOCUMENT
+from agent.features.routing.decision import RouteRequest, decide
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.config import Service
-from agent.proxy.routing.decision import RouteRequest, decide
 from agent.proxy.routing.endpoint import EndpointSpec
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.upstream import Upstream

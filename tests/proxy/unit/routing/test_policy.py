@@ -5,6 +5,7 @@ import pytest
 
 from agent.core.breaker_config import Breaker
 from agent.core.layered import mark_explicit
+from agent.fleet.control.shifts import Shift, shifted
 from agent.fleet.injector.annotations import BadPod, parse_annotations
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.containers import environment
@@ -12,7 +13,6 @@ from agent.proxy.routing.admission import ADMITTED, BREAKER_OPEN
 from agent.proxy.routing.config import Service
 from agent.proxy.routing.endpoint import CONNECT_FAILURE
 from agent.proxy.routing.overrides import parse_overrides
-from agent.proxy.routing.shift import Shift, shifted
 from agent.proxy.routing.table import RouteTable
 from tests.proxy.unit.routing.support import cluster_of, head_of
 

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from agent.core.models.spec import Sample
+from agent.features.routing.decision import RouteRequest, decide
 from agent.features.routing.model import BALANCING_MODEL, sample, score
 from agent.proxy.routing.config import Balance, ModelApi, Service
-from agent.proxy.routing.decision import RouteRequest, decide
 from agent.proxy.routing.endpoint import OK, SERVER_ERROR, EndpointSpec, hash_of
 from agent.proxy.routing.predictive.cluster import PredictiveCluster
 from agent.proxy.routing.predictive.cost import CLASSES_MAX, CostTable

@@ -3,8 +3,8 @@
 import msgspec
 
 from agent.core.http.head import parse_request_head
+from agent.fleet.control.shifts import Shift, shift_error, shifted
 from agent.proxy.routing.config import DirectResponse, Match, RateLimit, Route, Service, Split
-from agent.proxy.routing.shift import Shift, shift_error, shifted
 from agent.proxy.routing.table import RouteTable, conflicts
 
 NEW = Service(endpoints=("127.0.0.1:2",))

@@ -5,15 +5,13 @@ from collections.abc import Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from agent.proxy.routing.config import Match, Route, Service, Split
+from agent.proxy.routing.config import BY_SHARD, Match, Route, Service, Split, balancing_key, takes_requests
 
 PARTS = 1_000_000
 CHECK_COMMAND = "check_shift"
 """Asks an agent whether a shift of `service` `to` another could move a request. It refuses with the reason."""
 LOOKING_UP = "is being looked up"
 """Ends a refusal that is not final."""
-BY_SHARD = "shard,"
-"""Starts a `split_on` that only shifts use: the request's slot. The rest applies to requests without a shard key."""
 
 
 class Shift(Struct, frozen=True):
@@ -74,11 +72,6 @@ def shifted(services: Mapping[str, Service], shifts: Mapping[str, Shift]) -> dic
     return found
 
 
-def takes_requests(service: Service) -> bool:
-    """Return whether the service has its own endpoints or can discover some."""
-    return bool(service.endpoints) or service.discovered or service.shards is not None
-
-
 def _with_shift(name: str, service: Service, shift: Shift) -> Service:
     shifted_weight = round(shift.share * PARTS)
     # Keep the original service first, so that callers shifted at 5% stay shifted at 10%.
@@ -88,8 +81,3 @@ def _with_shift(name: str, service: Service, shift: Shift) -> Service:
     if takes_requests(service):
         routes.append(Route(name=name, split=split, split_on=split_on))
     return replace(service, routes=tuple(routes))
-
-
-def balancing_key(service: Service) -> str:
-    """Return the key by which the service keeps requests on one endpoint, and which must then keep them on one version."""
-    return service.balance.hash_on if service.balance.policy in ("ring_hash", "maglev", "ml_optimized") else ""
