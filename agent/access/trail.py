@@ -18,6 +18,7 @@ from msgspec import Raw
 from msgspec.json import decode, encode
 
 from agent.core.backoff import Backoff
+from agent.core.queue_budget import queue_budget
 from agent.documents.destinations.interfaces import IndexUpdate, Message, is_accepted, iso_timestamp
 from agent.documents.destinations.receiver import Receiver
 from agent.framework.access_config import AccessAudit
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from agent.access.journal import Journal
 
 EVENT_TYPE: Final = "audit.recorded"
-QUEUE_BYTES_MAX: Final = 16 * 1024 * 1024
 BATCH_BYTES_MAX: Final = 64 * 1024
 """An event then stays below 100 KiB, a common limit of web frameworks."""
 LINGER_S: Final = 0.1
@@ -105,7 +105,7 @@ class AuditTrail:
         self._count = 0
         self._queue: deque[tuple[int, bytes]] = deque()
         """Each record with its position in the journal."""
-        self._queued_bytes = 0
+        self.queued_bytes = 0
         self._has_records = asyncio.Event()
         self._is_delivered = asyncio.Event()
         self._is_delivered.set()
@@ -145,11 +145,11 @@ class AuditTrail:
         return self._not_queued + self._writer.dropped
 
     def _enqueue(self, position: int, encoded: bytes) -> None:
-        if self._queued_bytes >= QUEUE_BYTES_MAX:
+        if queue_budget().is_full(self):
             self._not_queued += 1
             return
         self._queue.append((position, encoded))
-        self._queued_bytes += len(encoded)
+        self.queued_bytes += len(encoded)
         self._has_records.set()
         self._is_delivered.clear()
 
@@ -161,7 +161,7 @@ class AuditTrail:
     async def _run(self) -> None:
         while True:
             await self._has_records.wait()
-            if self._queued_bytes < BATCH_BYTES_MAX:
+            if self.queued_bytes < BATCH_BYTES_MAX:
                 await asyncio.sleep(LINGER_S)
             self._batch, last = self._take_batch()
             await self._deliver(self._batch)
@@ -178,7 +178,7 @@ class AuditTrail:
             position, encoded = self._queue.popleft()
             batch.append(encoded)
             size += len(encoded)
-        self._queued_bytes -= size
+        self.queued_bytes -= size
         return batch, position
 
     async def _deliver(self, batch: Sequence[bytes]) -> None:
@@ -212,6 +212,8 @@ class AuditTrail:
             self._task.cancel()
             await self._receiver.close()
         unsent = len(self._batch) + len(self._queue)
+        self._queue.clear()
+        self.queued_bytes = 0
         if unsent and self._writer.journal is None:
             self._log.error("audit_records_lost", count=unsent)
         await self._writer.close()

@@ -23,8 +23,8 @@ RESERVED_FOR_QDRANT: Final = 56 * MIB
 """Importing its client library."""
 RESERVED_FOR_GLOBAL_STATE: Final = 32 * MIB
 """Its log, history and snapshot, whose sizes are the same on every replica."""
-RESERVED_FOR_SECTIONS: Final = {"database": 12 * MIB, "insights": 12 * MIB}
-"""About 9 MiB of imports each, and their working state."""
+RESERVED_FOR_SECTIONS: Final = {"database": 12 * MIB, "insights": 12 * MIB, "documents": 32 * MIB}
+"""About 9 MiB of imports each, and their working state. Documents also bring SQLite's cache, chat and rooms."""
 SCALE_MIN: Final = 1 / 8
 COSTS: Final = {
     "cache.size": 1.5,

@@ -1,4 +1,4 @@
-"""Detects that the process is close to its memory limit, and sizes the tables accordingly.
+"""Detects that the process is close to its memory limit, and sizes the tables and the byte budget accordingly.
 
 Replicated keys and rooms in use cannot be evicted, so an operator must act on lasting pressure.
 """
@@ -11,12 +11,15 @@ from typing import Final
 
 from agent.core import table_budget
 from agent.core.statuses import MemoryUsage
+from agent.runtime.byte_budget import ByteBudget
 from agent.runtime.cgroup import Cgroup
 from agent.runtime.garbage_collection import trim_heap
 from agent.runtime.log import Logger
 
 HIGH_SHARE: Final = 0.8
 RECOVERED_SHARE: Final = 0.7
+IN_FLIGHT_SHARE: Final = 0.85
+"""Messages in flight may fill the memory up to this."""
 SOCKET_BYTES_MAX: Final = 5 * 1024
 """The kernel's objects for one socket. Beyond that, its memory is mostly caches that it can reclaim."""
 
@@ -30,9 +33,21 @@ class MemoryPressure:
         self.high = False
         self.tables: dict[str, Sequence[table_budget.Table]] = {}
         """By kind, the tables that share one budget."""
+        self._in_flight: ByteBudget | None = None
         self._log = log
         self._statm = statm
         self._cgroup = cgroup
+
+    def steer(self, budget: ByteBudget) -> None:
+        """Size the budget by the limit, and from now on by the memory that is free."""
+        budget.follow(self.limit_bytes)
+        if self.limit_bytes:
+            self._in_flight = budget
+            budget.measure_free = self._free_bytes
+
+    def _free_bytes(self) -> float:
+        self._measure()
+        return self.limit_bytes * IN_FLIGHT_SHARE - self.used_bytes
 
     def check(self) -> None:
         """Call this every second."""
@@ -45,8 +60,11 @@ class MemoryPressure:
     def _update_pressure(self) -> None:
         if not self._measure():
             return
-        if self.used_bytes > self.limit_bytes * RECOVERED_SHARE:
-            trim_heap()  # large values leave holes in the heap, which still count against the limit
+        is_short = self.used_bytes > self.limit_bytes * RECOVERED_SHARE or (self._in_flight is not None and self._in_flight.is_contended)
+        if is_short and trim_heap():  # large values leave holes in the heap, which still count against the limit
+            self._measure()
+        if self._in_flight is not None:
+            self._in_flight.poll()
         was_high = self.high
         self.high = self.used_bytes > self.limit_bytes * (RECOVERED_SHARE if was_high else HIGH_SHARE)
         if self.high and not was_high:

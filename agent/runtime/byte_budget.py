@@ -1,7 +1,9 @@
-"""One budget for the requests and responses that the process holds: on every API listener, for plugins and SQL, and for other agents.
+"""One budget for the messages that the process holds: on every API listener, for plugins, SQL and handshakes, and for other agents.
 
 A claim fits if the budget has room, or else if its `Use` is within a guaranteed share. So slow readers cannot stop writes, nor long model
 calls anything else. Claims that do not fit wait, and senders take turns. Small messages are not counted, and never wait.
+
+The room shrinks as the rest of the process fills its memory limit, since how much is left depends on the features in use.
 """
 
 import asyncio
@@ -9,16 +11,23 @@ from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import cache
+from math import inf
 from typing import Final
 
 MIB: Final = 1024 * 1024
 BYTES_MIN: Final = 32 * MIB
 BYTES_MAX: Final = 1024 * MIB
 MEMORY_SHARE: Final = 1 / 8
-"""Of the memory limit. A request holds up to four copies of its body while the agent parses and forwards it."""
+"""Of the memory limit."""
+COPIES: Final = 6
+"""A request takes up to this many times its size while the agent parses, stores and forwards it."""
+ROOM_SHARE_MIN: Final = 1 / 8
+"""Of the budget, however little memory is free."""
 GUARANTEED_SHARE: Final = 1 / 8
 SMALL_REQUEST_BYTES: Final = 4096
 SMALL_RESPONSE_BYTES: Final = 65_536
+MODEST_BYTES: Final = 256 * 1024
+"""While no memory is free, larger claims are granted one at a time."""
 
 
 class Use(Enum):
@@ -37,6 +46,11 @@ class Use(Enum):
     RESPONSE = auto()
     BROWSER_RESPONSE = auto()
     PLUGIN_RESPONSE = auto()
+    HANDSHAKE = auto()
+
+
+_COUNTED_WITH_COPIES: Final = (Use.PLUGIN_REQUEST, Use.LARGE_PLUGIN_REQUEST, Use.SQL_MESSAGE, Use.LARGE_SQL_MESSAGE)
+"""Their claims include the parsed forms, so they may take half of the free memory."""
 
 
 class Claim:
@@ -56,7 +70,7 @@ class Claim:
             self.budget.add(self.use, change)
 
     def grow(self, size: int) -> bool:
-        """Return whether there was room for this many more bytes. As in `fits`, a use's only claim may have any size."""
+        """Return whether there was room for this many more bytes. A use's only claim may have any size."""
         is_alone = self.budget.used_by[self.use] == self.size
         if not is_alone and not self.budget.fits(self.use, size):
             return False
@@ -88,7 +102,12 @@ class ByteBudget:
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.used_bytes = 0
+        self._free_bytes = inf
+        self.measure_free: Callable[[], float] | None = None
+        """Returns how much more memory the process may take."""
         self.used_by = dict.fromkeys(Use, 0)
+        self.unread_until = 0.0
+        """Until this loop time, a lack of room may be due to clients that have stopped reading."""
         self._waiters: dict[Use, dict[str, deque[_Waiter]]] = {}
         """By use and sender. The sender whose turn is next comes first."""
 
@@ -97,12 +116,37 @@ class ByteBudget:
         share = int(memory_limit * MEMORY_SHARE) or BYTES_MAX
         self.bytes_max = min(max(share, BYTES_MIN), BYTES_MAX)
 
+    def has_free_memory(self) -> bool:
+        """Measures it, because one iteration of a busy event loop can take a lot."""
+        if self.measure_free is not None:
+            self._free_bytes = self.measure_free()
+        return self._free_bytes > 0
+
+    def poll(self) -> None:
+        """Call this periodically, since memory also becomes free without a claim's release."""
+        self.has_free_memory()
+        self._grant_waiters()
+
+    def room_bytes(self, use: Use = Use.REQUEST) -> float:
+        affordable = self._free_bytes / (2 if use in _COUNTED_WITH_COPIES else COPIES)
+        return min(max(affordable, self.bytes_max * ROOM_SHARE_MIN), self.bytes_max)
+
     def fits(self, use: Use, size: int) -> bool:
-        used = self.used_by[use]
-        return self.used_bytes + size <= self.bytes_max or not used or used + size <= self.bytes_max * GUARANTEED_SHARE
+        active_bytes = self.used_bytes - self.used_by[Use.WAITING_REQUEST]
+        if size > MODEST_BYTES and not self.has_free_memory() and active_bytes > MODEST_BYTES:
+            return False
+        room, used = self.room_bytes(use), self.used_by[use]
+        if self.used_bytes + size <= room or used + size <= room * GUARANTEED_SHARE:
+            return True
+        # A use's only claim may exceed the room, but a huge one must not be the end of the process.
+        return not used and (size <= self.bytes_max / 2 or size + COPIES * self.used_bytes <= self._free_bytes)
 
     def has_waiters(self, use: Use) -> bool:
         return use in self._waiters
+
+    @property
+    def is_contended(self) -> bool:
+        return bool(self._waiters)
 
     def has_room(self, use: Use, size: int) -> bool:
         """Whether a claim would be granted at once."""
@@ -115,7 +159,11 @@ class ByteBudget:
         return claim
 
     def wait(self, use: Use, size: int, on_granted: Callable[[], None], sender: str = "") -> Claim:
-        """`on_granted` is called later, unless the claim is released first."""
+        """`on_granted` is called later, unless the claim is released first.
+
+        Without a `sender`, claims of a similar size count as one, so that a burst of large ones does not keep a smaller one waiting.
+        """
+        sender = sender or str(size.bit_length())
         waiter = _Waiter(self, use, size, on_granted)
         self._waiters.setdefault(use, {}).setdefault(sender, deque()).append(waiter)
         self._grant_waiters()

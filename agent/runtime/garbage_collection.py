@@ -21,6 +21,7 @@ AGAIN_S: Final = 900.0
 GROWTH_MAX: Final = 1.5
 """A reload that finds the heap this much larger than after the last scan of frozen objects does not wait for the next."""
 WARM_BYTES: Final = 4_194_304
+_M_ARENA_MAX: Final = -8
 
 
 class Collector:
@@ -35,6 +36,7 @@ class Collector:
         self._frozen_since = 0.0
         self._settled_blocks = 0
         gc.callbacks.append(self._watch)
+        share_one_heap()
 
     def start(self) -> None:
         """Freeze the start-up objects and enable the collector, which is off until now.
@@ -105,6 +107,12 @@ def keep_heap_warm() -> None:
     Freeing a mapped block raises its threshold for mapping to that size, and for trimming the heap to twice that.
     """
     bytes(WARM_BYTES)
+
+
+def share_one_heap() -> None:
+    """Stop glibc from giving each new thread a heap of its own. `trim_heap` leaves the free end of those, up to tens of MiB each."""
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def trim_heap() -> bool:

@@ -5,6 +5,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from agent.runtime.cgroup import Cgroup
+
+
+def own_memory_cgroup() -> Path | None:
+    """This process's cgroup, if it may create children with memory limits there."""
+    for folder in Cgroup.of().folders:
+        delegated = folder / "cgroup.subtree_control"
+        has_controller = "memory" in delegated.read_text().split() if delegated.exists() else (folder / "memory.limit_in_bytes").exists()
+        if has_controller and os.access(folder, os.W_OK):
+            return folder
+    return None
+
 
 @contextmanager
 def memory_cgroup(parent: Path, limit_bytes: int, name: str = "agent") -> Iterator[tuple[str, ...]]:

@@ -13,6 +13,7 @@ from hiredis import HiredisError, PushNotification, Reader, pack_command
 
 from agent.cache.redis.interfaces import TierError
 from agent.cache.redis.tracking import REMEMBER
+from agent.core.queue_budget import queue_budget
 
 STALLED_TIMEOUTS: Final = 4
 """A connection is replaced if a reply is overdue by this many timeouts."""
@@ -21,8 +22,6 @@ LATE_S: Final = 0.02
 """A timer that fires later than this means that this process stalled, so pending calls get a matching extension."""
 TICK_S: Final = 0.002
 """Minimum extension. uvloop has millisecond timers, and a shorter one would fire before the loop reads any input."""
-WRITE_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Maximum unsent bytes. Further calls fail with `busy`."""
 
 Argument = bytes | str | int
 Reply = Any
@@ -71,8 +70,12 @@ class Connection(asyncio.Protocol):
         """Commands awaiting a reply, including abandoned ones."""
         return len(self._calls)
 
+    @property
+    def queued_bytes(self) -> int:
+        return self._out_bytes + self._transport.get_write_buffer_size() if self.open else 0
+
     def call(self, *command: Argument, timeout_s: float = 0.0, asking: bool = False, remember: bool = False) -> asyncio.Future[Reply]:
-        """Send a command and return a future of its reply, which may fail with TierError: `timeout` or `gone`.
+        """Send a command and return a future of its reply, which may fail with TierError: `timeout`, `gone` or `busy`.
 
         A `timeout_s` of 0 uses the default. `asking` prepends ASKING, for a slot that is migrating to this node. `remember` makes Redis
         track the keys read; it is ignored with `asking`, because the two cannot be combined.
@@ -81,8 +84,8 @@ class Connection(asyncio.Protocol):
         if not self.open:
             future.set_exception(TierError("gone", self._close_reason or "not connected"))
             return future
-        if self._out_bytes > WRITE_BYTES_MAX or self._transport.get_write_buffer_size() > WRITE_BYTES_MAX:
-            future.set_exception(TierError("busy", f"{WRITE_BYTES_MAX} bytes wait to be sent to this node"))
+        if queue_budget().is_full(self):
+            future.set_exception(TierError("busy", f"{self.queued_bytes} bytes wait to be sent to this node"))
             return future
         now = self.loop.time()
         deadline = now + (timeout_s or self.timeout_s)

@@ -19,6 +19,7 @@ from agent.app.port_claims import PortClaims
 from agent.app.reload import Reloader
 from agent.app.settings import ConfigError, add_config, load_and_warn
 from agent.cli.messages import fail
+from agent.core.queue_budget import queue_budget
 from agent.core.units import quantity
 from agent.fleet.kubernetes.declared_probes import ProbeConfig, probe_config
 from agent.framework.build import has_native_module
@@ -116,7 +117,8 @@ async def _serve(path: Path, settings: Settings, log: Logger, alone_s: float, pr
 
     agent = Agent(settings, log)
     agent.memory.limit_bytes = process_limit(os.environ)
-    shared_budget().follow(agent.memory.limit_bytes)
+    agent.memory.steer(shared_budget())
+    queue_budget().follow(agent.memory.limit_bytes)
     files = open_files()
     agent.path.limiter.clients_max = files // 2  # each client may also need an upstream connection
     if agent.path.limiter.clients_max < settings.http.connections_max:

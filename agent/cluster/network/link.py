@@ -55,6 +55,8 @@ class RegionLink:
         self.estimator.ceiling = bandwidth or ASSUMED_THROUGHPUT
         self._paced = bandwidth > 0
         self.queue.pacer = Pacer(bandwidth)
+        for name in self.queue.classes.keys() - classes.keys():
+            self.queue.classes[name].clear()
         self.queue.classes = {name: self.queue.classes.get(name) or ClassQueue(1, 0) for name in classes}
         for name, queue in self.queue.classes.items():
             queue.weight, queue.pacer = classes[name].weight, Pacer(classes[name].bandwidth)

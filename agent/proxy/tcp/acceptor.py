@@ -33,6 +33,7 @@ from agent.proxy.tls_contexts import MESH_ALPN, MUX_ALPN, ServerTls, WorkloadTls
 from agent.proxy.upstream.dialer import DISCOVERED, Destination
 from agent.proxy.upstream.liveness import note_inbound_connection
 from agent.runtime.sockets import is_own_address, original_destination, reset
+from agent.runtime.tls.handshake_room import HandshakeRoom
 from agent.runtime.tls.transport import TlsTransport
 
 SILENCE_S: Final = 0.025
@@ -101,6 +102,7 @@ class Acceptor:
         self._address = ""
         self._on_input: Callable[[], None] | None = None
         self._pending: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._room: HandshakeRoom | None = None
         self._relay: Relay | None = None
         self._client: PipeEnd | None = None
         self._linked = False
@@ -194,8 +196,14 @@ class Acceptor:
         """Replace what the connection is waiting for."""
         if self._pending is not None:
             self._pending.cancel()
+        self._release_room()
         self._on_input = on_input
         self._pending = self.path.loop.call_later(delay_s, self._timed_out, on_timeout) if on_timeout is not None else None
+
+    def _release_room(self) -> None:
+        if self._room is not None:
+            self._room.release()
+            self._room = None
 
     def _timed_out(self, callback: Callable[[], None]) -> None:
         # Timers run before the loop polls. After a stall, let it read what arrived in time.
@@ -324,6 +332,7 @@ class Acceptor:
     def _start_tls(self, context: ssl.SSLContext, workload: WorkloadTls | None) -> None:
         def established(tls: TlsTransport) -> None:
             assert self._peer is not None
+            self._release_room()
             identity = workload.check(tls.ssl_object.getpeercert()) if workload is not None else ""
             alpn = tls.ssl_object.selected_alpn_protocol()
             tls.is_tunnel = alpn in (MESH_ALPN, MUX_ALPN)
@@ -343,8 +352,14 @@ class Acceptor:
             self.path.connector.log.write(level, "TLS handshake failed", client=self._address, error=str(error))
             self.connection_lost(error)
 
+        def start() -> None:
+            if not self.transport.is_closing():
+                self._hand_over(TlsTransport(context, "", established, failed))
+
         self._expect(None, HANDSHAKE_S, self._reset)
-        self._hand_over(TlsTransport(context, "", established, failed))
+        self._room = HandshakeRoom(self._address, start, self._reset)
+        if self._room.is_granted:
+            start()
 
     def _multiplex(self, tls: TlsTransport, caller: str) -> None:
         self._release()

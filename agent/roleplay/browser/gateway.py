@@ -402,7 +402,7 @@ class UserGateway:
         endpoint = opened.endpoint
         plan, sender = call.plan, call.plan.sender
         token = self._authenticate(sender.head)
-        user = token.grant.user
+        user = call.connection.user = token.grant.user
         if token.grant.api_key and not endpoint.accepts_api_keys:
             raise forbidden("an API key works only for chat completions")
         cost = endpoint.browser_cost + len(call.body) // max(BYTES_PER_REQUEST, endpoint.body_bytes_max // LARGEST_BODY_COST)

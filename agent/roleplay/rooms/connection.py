@@ -18,6 +18,7 @@ from agent.roleplay.rooms.tokens import Grant
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.websocket import WebSocket
+from agent.runtime.byte_budget import shared_budget
 from agent.runtime.timer_wheel import Alarm
 
 HEARTBEAT_S: Final = 15.0
@@ -231,7 +232,11 @@ class RoomConnection(WebSocket):
         if size > size_max + self._room.replica.size:
             raise RoomError(CloseCode.TOO_LARGE, f"the message exceeds rooms.size_max ({size_max} bytes)")
         receiving[self] = size
-        if size > LARGE_MESSAGE_BYTES and sum(receiving.values()) - size > max(size_max, RECEIVING_BYTES_MIN):
+        if size <= LARGE_MESSAGE_BYTES:
+            return
+        budget = shared_budget()
+        others_max = min(max(size_max, RECEIVING_BYTES_MIN), budget.room_bytes() / 2)
+        if not budget.has_free_memory() or sum(receiving.values()) - size > others_max:
             raise RoomError(CloseCode.UNAVAILABLE, "the agent is receiving too many large messages")
 
     def _pause(self) -> None:

@@ -5,16 +5,20 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from agent.runtime.api.errors import NO, ApiError
-from agent.runtime.byte_budget import ByteBudget, Claim, Use
+from agent.runtime.byte_budget import MODEST_BYTES, ByteBudget, Claim, Use
 
 WAITING_SHARE: Final = 1 / 2
 """Of the budget, for what waiting requests have already sent. Further ones are refused."""
+MODEST_WAITING_SHARE: Final = 5 / 8
+"""The same for requests up to `MODEST_BYTES`, so that a burst of larger ones does not get them refused."""
 RESERVATION_S: Final = 1.0
 """After this long, a body holds only the bytes that have arrived, so that slow senders do not keep others waiting."""
 KERNEL_UNSENT_BYTES: Final = 256 * 1024
 """The kernel would otherwise buffer megabytes for each slow reader, outside the budget but within the container's limit."""
 STALL_S: Final = 3.0
-"""While other responses lack room, a client that reads nothing for this long is disconnected."""
+"""While other messages lack room, a client that reads nothing for this long is disconnected."""
+UNREAD_WAIT_S_MAX: Final = 60.0
+"""A read waits this long, instead of its timeout, for room that clients hold by not reading."""
 
 
 def busy() -> ApiError:
@@ -38,9 +42,10 @@ class BodyAdmission:
 
     def reserve(self, use: Use, size: int, buffered_bytes: int, wait_s: float) -> None:
         budget = self._budget
+        waiting_share = MODEST_WAITING_SHARE if size <= MODEST_BYTES else WAITING_SHARE
         if budget.has_room(use, size):
             self._claim = budget.take(use, size)
-        elif budget.used_by[Use.WAITING_REQUEST] + buffered_bytes > budget.bytes_max * WAITING_SHARE:
+        elif budget.used_by[Use.WAITING_REQUEST] + buffered_bytes > budget.bytes_max * waiting_share:
             self.is_refused = True
         else:
             self.is_waiting = True
@@ -114,12 +119,13 @@ class UnreadOutput:
 
     def _schedule_check(self) -> None:
         self._timer = self._loop.call_later(STALL_S, self._check, self._transport.get_write_buffer_size())
+        self._budget.unread_until = self._loop.time() + 2 * STALL_S  # the check, and the reads that then get the room
 
     def _check(self, earlier_bytes: int) -> None:
         unread_bytes = self._transport.get_write_buffer_size()
-        # A browser's response is refused instead of waiting, so the test is whether another one like this would find room.
-        is_in_the_way = self._claim.use is Use.BROWSER_RESPONSE and not self._budget.has_room(self._claim.use, self._claim.size)
-        if unread_bytes >= earlier_bytes and (is_in_the_way or self._budget.has_waiters(self._claim.use)):
+        # A claim that grows cannot wait, so a full budget counts even without waiters.
+        is_in_the_way = self._budget.is_contended or not self._budget.fits(self._claim.use, self._claim.size)
+        if unread_bytes >= earlier_bytes and is_in_the_way:
             self._transport.abort()
             return
         self.update()
@@ -133,17 +139,27 @@ class UnreadOutput:
 class DeferredRead:
     """A read whose response had no room. It holds no memory until `repeat` runs it again, or `refuse` ends it."""
 
-    def __init__(self, budget: ByteBudget, size: int, wait_s: float, repeat: Callable[[], None], refuse: Callable[[], None]) -> None:
+    def __init__(self, budget: ByteBudget, wait_s: float, repeat: Callable[[], None], refuse: Callable[[], None]) -> None:
+        self._budget = budget
         self._repeat = repeat
         self._refuse = refuse
-        self._timer = asyncio.get_running_loop().call_later(wait_s, self._give_up)
-        self.claim = budget.wait(Use.RESPONSE, size, self._on_granted)
+        self._loop = asyncio.get_running_loop()
+        self._last_deadline = self._loop.time() + UNREAD_WAIT_S_MAX
+        self._timer = self._loop.call_later(wait_s, self._give_up)
+
+    def wait(self, use: Use, size: int, sender: str) -> Claim:
+        self._claim = self._budget.wait(use, size, self._on_granted, sender)
+        return self._claim
 
     def _on_granted(self) -> None:
         self._timer.cancel()
         self._repeat()
 
     def _give_up(self) -> None:
-        if not self.claim.is_released:
-            self.claim.release()
+        if self._claim.is_released:
+            return
+        if self._loop.time() < min(self._budget.unread_until, self._last_deadline):
+            self._timer = self._loop.call_later(STALL_S, self._give_up)
+        else:
+            self._claim.release()
             self._refuse()

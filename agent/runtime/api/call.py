@@ -28,6 +28,8 @@ class ResponseWriter:
         self.disconnected = False
         """The client has disconnected."""
         self.conceal: Concealer | None = None
+        self.user = ""
+        """On the browser listener, the user of the latest request."""
 
     def advance(self) -> None:
         """Write the responses that are ready, in request order."""

@@ -343,9 +343,6 @@ class ApiConnection(ResponseWriter):
             call.response_claim.resize(size)
         elif endpoint is None or not endpoint.is_read or budget.has_room(use, size) or self._blocks_responses(call):
             call.response_claim = budget.take(use, size)
-        elif use is Use.BROWSER_RESPONSE:  # its handlers also charge the user's limits, so they must not run twice
-            call.fail(busy())
-            return False
         else:
             call.plan.deferred_bytes = size
             self._defer(call, size)
@@ -353,8 +350,10 @@ class ApiConnection(ResponseWriter):
         return True
 
     def _defer(self, call: Call, size: int) -> None:
-        refuse = partial(call.fail, busy())
-        call.response_claim = DeferredRead(self.api.budget, size, call.plan.timeout_s, partial(_repeat, call), refuse).claim
+        read = DeferredRead(self.api.budget, call.plan.timeout_s, partial(_repeat, call), partial(call.fail, busy()))
+        claim = call.response_claim = read.wait(self._response_use(), size, self.user)
+        if self.user:
+            call.on_gone = claim.release  # the gateway ends a watch this way when its token expires or is revoked
 
     def _defer_repeated_read(self, call: Call) -> bool:
         """While the same read waits, this one's response would only be made to be discarded."""

@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from agent.core.queue_budget import queue_budget
 from agent.runtime.log import Logger
 from agent.runtime.peers.counters import PeerCounters
 from agent.runtime.peers.handshake import Handshake
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 HANDSHAKE_S: Final = 5.0
 HANDOVER_S: Final = 5.0
 """How long a renewed connection may take to confirm the renewal, and then to deliver its remaining frames."""
-QUEUE_BYTES_MAX: Final = 24 * 1024 * 1024
-"""The last resort against a peer that is not reading: further frames are dropped. It exceeds the senders' windows together."""
 WRITE_HIGH_BYTES: Final = 256 * 1024
 """The most that waits unsent in the transport's buffer, and again in the kernel's, where urgent frames cannot overtake it."""
 SILENCE_MS: Final = 10_000
@@ -58,24 +57,23 @@ class Owner(Protocol):
 class FrameQueue:
     def __init__(self) -> None:
         self.frames: deque[Frame] = deque()
-        self.size = 0
-        """In bytes."""
+        self.queued_bytes = 0
 
     def add(self, frame: Frame) -> None:
         self.frames.append(frame)
-        self.size += len(frame.payload) + FRAME_OVERHEAD_BYTES
+        self.queued_bytes += len(frame.payload) + FRAME_OVERHEAD_BYTES
 
     def move_to(self, batch: list[Frame]) -> None:
         """Take out the oldest frames, about enough to fill the transport's buffer."""
-        size_left = max(self.size - WRITE_HIGH_BYTES, 0)
-        while self.size > size_left:
+        size_left = max(self.queued_bytes - WRITE_HIGH_BYTES, 0)
+        while self.queued_bytes > size_left:
             frame = self.frames.popleft()
-            self.size -= len(frame.payload) + FRAME_OVERHEAD_BYTES
+            self.queued_bytes -= len(frame.payload) + FRAME_OVERHEAD_BYTES
             batch.append(frame)
 
     def clear(self) -> None:
         self.frames.clear()
-        self.size = 0
+        self.queued_bytes = 0
 
 
 class Link(asyncio.Protocol):
@@ -194,7 +192,7 @@ class Link(asyncio.Protocol):
         if self._timer is not None:
             self._timer.cancel()
         was_open, self.open = self.open, False
-        self.had_unsent_frames = self._is_dropping or self._urgent.size + self._data.size > 0
+        self.had_unsent_frames = self._is_dropping or self._urgent.queued_bytes + self._data.queued_bytes > 0
         self._urgent.clear()
         self._data.clear()
         if not self.proved.done():
@@ -318,9 +316,10 @@ class Link(asyncio.Protocol):
         self._owner.on_frames(self, frames)
 
     def queue(self, frame: Frame, is_urgent: bool = False) -> None:
-        """Queue a frame for the next `flush`."""
+        """Queue a frame for the next `flush`. Dropping it is the last resort against a peer that is not reading."""
         queue = self._urgent if is_urgent else self._data
-        if queue.size > QUEUE_BYTES_MAX or (self._is_dropping and not is_urgent):
+        is_full = queue.queued_bytes > WRITE_HIGH_BYTES and queue_budget().is_full(queue)
+        if is_full or (self._is_dropping and not is_urgent):
             self._is_dropping = True
             self._owner.counters.queue_drops += 1
         else:
@@ -328,26 +327,26 @@ class Link(asyncio.Protocol):
 
     @property
     def has_room(self) -> bool:
-        return not (self._paused or self._is_dropping) and self._data.size < WRITE_HIGH_BYTES
+        return not (self._paused or self._is_dropping) and self._data.queued_bytes < WRITE_HIGH_BYTES
 
     @property
     def waiting_bytes(self) -> int:
         """Bytes queued or buffered but not yet sent."""
-        return self._urgent.size + self._data.size + (self._transport.get_write_buffer_size() if self.open else 0)
+        return self._urgent.queued_bytes + self._data.queued_bytes + (self._transport.get_write_buffer_size() if self.open else 0)
 
     def get_socket(self) -> Any:
         return self._transport.get_extra_info("socket") if self.open and not self._transport.is_closing() else None
 
     def flush(self) -> None:
         """Send queued frames until the transport's buffer is full."""
-        while (self._urgent.size or self._data.size) and not self._paused and self._is_writable():
+        while (self._urgent.queued_bytes or self._data.queued_bytes) and not self._paused and self._is_writable():
             self._write_batch()
         if not self._paused and self._is_writable():
             self._report_drops()
             self._owner.on_room(self)
 
     def _write_all(self) -> None:
-        while (self._urgent.size or self._data.size) and self._is_writable():
+        while (self._urgent.queued_bytes or self._data.queued_bytes) and self._is_writable():
             self._write_batch()
         self._loop.call_soon(self._report_drops)
 

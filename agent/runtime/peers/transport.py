@@ -18,6 +18,7 @@ from agent.runtime.peers.link import HANDSHAKE_S, Link
 from agent.runtime.peers.redirects import REDIRECTS, open_tunnel
 from agent.runtime.peers.wire import Frame
 from agent.runtime.shielding import shielded
+from agent.runtime.tls.handshake_room import handshakes_max
 
 if TYPE_CHECKING:
     from agent.runtime.tls.mutual import MutualTls
@@ -28,8 +29,6 @@ BACKOFF_MAX_S: Final = 2.0
 AGE_S: Final = 3600.0
 """Outgoing connections are replaced at 90-100% of this age, so that certificates and keys are checked again."""
 INCOMING_MAX: Final = 1024
-UNPROVED_MAX: Final = 64
-"""Maximum unauthenticated incoming connections. Further ones wait in the accept queue."""
 FIRST_S: Final = 1.0
 """Time for a new connection to send its first bytes, enforced while more than 1/`PRESSURE_DIVISOR` of the handshake slots are in use.
 Otherwise silent connections could block all others.
@@ -77,7 +76,8 @@ class PeerTransport:
         self.place: Place = ("", 0)
         """The listen address, set by `start`."""
         self.incoming_max = INCOMING_MAX
-        self.unproved_max = UNPROVED_MAX
+        self.unproved_max = handshakes_max()
+        """Of unauthenticated incoming connections. Further ones wait in the accept queue."""
         self.backlog = BACKLOG
         """Length of the kernel's accept queue, which fills while all handshake slots are in use."""
         self.on_connected: Callable[[str], None] = lambda name: None

@@ -4,12 +4,12 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Final
 
+from agent.core.queue_budget import queue_budget
 from agent.core.token_bucket import TokenBucket
 
 BURST_S: Final = 0.005
 CATCH_UP_S: Final = 0.1
 """A sender with a backlog may make up for this much time that it lost to a busy event loop, a CPU quota or a retransmission."""
-QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
 
 
 class Pacer:
@@ -40,7 +40,7 @@ class ClassQueue:
         """False if the queue is full. A retransmission of a packet that is still queued takes no room."""
         if sequence in self._flows.get(flow, ()):
             return True
-        if self.queued_bytes + len(packet) > QUEUE_BYTES_MAX:
+        if queue_budget().is_full(self):
             return False
         self._flows.setdefault(flow, OrderedDict())[sequence] = packet
         self.queued_bytes += len(packet)

@@ -13,6 +13,7 @@ from websockets.sync.client import connect
 
 from agent.access import journal, readers, trail
 from agent.cli.main import main
+from agent.core.queue_budget import QueueBudget
 from agent.framework.access_config import AccessAudit
 from agent.runtime.log import Logger
 from tests.harness.access import sdk, send, token
@@ -103,7 +104,7 @@ def test_full_queue_drops_new_records_and_leaves_a_gap(monkeypatch):
         await audit.close()
         return kept
 
-    monkeypatch.setattr(trail, "QUEUE_BYTES_MAX", 2000)
+    monkeypatch.setattr(trail, "queue_budget", lambda: QueueBudget(2000, short_bytes=0))
     with Collector() as collector:
         collector.bytes_max = 600
         kept = uvloop.run(scenario())

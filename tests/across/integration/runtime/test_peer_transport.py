@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import uvloop
 
+from agent.core.queue_budget import queue_budget
 from agent.runtime.log import Logger
 from agent.runtime.peers import link as links
 from agent.runtime.peers.transport import PeerTransport, no_keys
@@ -235,7 +236,7 @@ def test_malformed_handshake_or_frame_closes_the_connection(monkeypatch: pytest.
 
 
 def test_a_peer_that_does_not_read_costs_a_bounded_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(links, "QUEUE_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(queue_budget(), "bytes_max", 1_000_000)
 
     async def work() -> None:
         a, b = await started("a"), await started("b")

@@ -28,11 +28,11 @@ def test_explicit_sizes_stay(limited):
 
 
 def test_qdrant_client_is_reserved_for(limited):
-    with_qdrant = limited("documents: {data: d}\nchat: {qdrant: 'http://qdrant'}", "256MiB")
-    assert with_qdrant.cache.size == limited("documents: {data: d}", "200MiB").cache.size == 32 * MIB
+    with_qdrant = limited("documents: {data: d}\nchat: {qdrant: 'http://qdrant'}", "288MiB")
+    assert with_qdrant.cache.size == limited("documents: {data: d}", "232MiB").cache.size == 32 * MIB
 
 
-@pytest.mark.parametrize(("limit", "size_mib"), [("0", 128), ("2GiB", 128), ("400MiB", 64), ("256MiB", 4)])
+@pytest.mark.parametrize(("limit", "size_mib"), [("0", 128), ("2GiB", 128), ("432MiB", 64), ("256MiB", 4)])
 def test_search_cache_gets_what_the_others_leave(limited, limit, size_mib):
     assert limited("documents: {data: d}", limit).chat.search_cache == size_mib * MIB
 

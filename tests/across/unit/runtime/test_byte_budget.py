@@ -39,3 +39,20 @@ async def test_senders_take_turns_and_a_cancelled_waiter_holds_nothing():
     tasks[5].cancel()
     await asyncio.wait(tasks)
     assert ("".join(served), budget.used_bytes) == ("aababa", 0)
+
+
+def test_the_room_shrinks_with_free_memory_and_returns():
+    async def scenario():
+        budget = ByteBudget(32 << 20)
+        budget.take(Use.REQUEST, 8 << 20)
+        budget.measure_free = lambda: 30 << 20
+        ordinary, huge = (budget.wait(use, size << 20, lambda: None) for use, size in ((Use.REQUEST, 1), (Use.LARGE_SQL_MESSAGE, 40)))
+        assert not ordinary.is_granted and not huge.is_granted
+        assert budget.has_room(Use.RESPONSE, 16 << 20), "a use's only claim"
+        budget.measure_free = lambda: 0
+        assert not budget.has_room(Use.RESPONSE, 1 << 20) and budget.has_room(Use.RESPONSE, 100_000)
+        budget.measure_free = lambda: 100 << 20
+        budget.poll()
+        assert ordinary.is_granted and huge.is_granted
+
+    asyncio.run(scenario())

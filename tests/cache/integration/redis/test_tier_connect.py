@@ -16,6 +16,7 @@ from agent.cache.redis.config import TierConfig, TierTls
 from agent.cache.redis.connect import connect
 from agent.cache.redis.connection import Connection
 from agent.cache.redis.interfaces import Leased, Stored, TierError
+from agent.core.queue_budget import queue_budget
 from tests.harness.agent import ROOT
 from tests.harness.net.certificate_authority import Authority
 from tests.harness.redis.program import binary
@@ -244,7 +245,9 @@ def test_local_stall_is_not_a_redis_failure() -> None:
     uvloop.run(scenario())
 
 
-def test_calls_queue_and_overflow_is_rejected() -> None:
+def test_calls_queue_and_overflow_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_budget(), "bytes_max", 32 << 20)
+
     """The send queue stays bounded when the server does not read."""
 
     async def scenario() -> None:

@@ -19,6 +19,7 @@ from agent.cluster.network.gateway import ApplicationStream
 from agent.cluster.network.messages import PROTOCOL, Accept, Ack, Open, Packet, Probe, ProbeReply, Reset, Segment, decode, encode
 from agent.cluster.network.router import Router
 from agent.cluster.network.transport import Credentials
+from agent.core.queue_budget import QueueBudget
 from agent.documents.config import DocumentsConfig
 from agent.features.network.validation import validate
 from agent.framework.config import Settings
@@ -78,7 +79,7 @@ def test_classes_share_a_link_by_weight_within_their_limits(limit, shares):
 
 
 def test_flows_alternate_in_a_bounded_queue(monkeypatch):
-    monkeypatch.setattr(queuing, "QUEUE_BYTES_MAX", 3)
+    monkeypatch.setattr(queuing, "queue_budget", lambda: QueueBudget(3, short_bytes=0))
     queue = ClassQueue(1, 0)
     assert all(queue.push(*packet) for packet in ((1, 0, b"a"), (1, 1, b"b"), (1, 0, b"a"), (2, 0, b"c")))
     assert not queue.push(2, 1, b"d")

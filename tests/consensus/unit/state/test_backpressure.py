@@ -1,7 +1,9 @@
 """Large requests, responses and events wait for room in the byte budget, and small ones never do."""
 
+import asyncio
 import socket
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -97,15 +99,30 @@ def test_every_watcher_of_a_large_value_gets_it_once_there_is_room(rig, budget):
             assert received.count(VALUE[:100_000]) == 1
 
 
-def test_a_browser_that_stops_reading_gives_its_room_to_others(rig, budget, monkeypatch):
-    monkeypatch.setattr(admission, "STALL_S", 0.05)
+@pytest.mark.slow
+@pytest.mark.parametrize("conceal", [None, lambda error: error], ids=["application", "browser"])
+def test_clients_that_stop_reading_get_no_other_client_refused(rig, budget, monkeypatch, conceal):
+    monkeypatch.setattr(admission, "STALL_S", 1.0)
     rig.ask("PUT", "/v1/kv/large", VALUE)
-    rig.server.conceal = lambda error: error  # as on the browser listener
+    rig.server.conceal = conceal
     with ExitStack() as stack:
-        for _ in range(2):
+        for _ in range(3):
             stuck = stack.enter_context(rig.client())
             stuck.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            stuck.send(request("GET", "/v1/kv/large"))
-            assert stuck.sock.recv(12) == b"HTTP/1.1 200"
-            wait_until(lambda: budget.has_room(Use.BROWSER_RESPONSE, len(VALUE) + 1000), "room for another response")
-        assert rig.ask("GET", "/v1/kv/large").body == VALUE
+            stuck.send(request("GET", "/v1/kv/large?timeout=60s"))
+        await_waiter(budget, Use.RESPONSE if conceal is None else Use.BROWSER_RESPONSE)
+        assert rig.ask("GET", "/v1/kv/large?timeout=60s").body == VALUE
+
+
+@pytest.mark.parametrize(("unread_s", "outcome"), [(0, "refused"), (60, "repeated")])
+def test_a_read_outwaits_its_timeout_only_for_room_that_is_unread(unread_s, outcome):
+    async def scenario():
+        budget, loop, outcomes = ByteBudget(MIB), asyncio.get_running_loop(), asyncio.Queue()
+        held = budget.take(Use.RESPONSE, MIB)
+        budget.unread_until = loop.time() + unread_s
+        read = admission.DeferredRead(budget, 0, partial(outcomes.put_nowait, "repeated"), partial(outcomes.put_nowait, "refused"))
+        read.wait(Use.RESPONSE, MIB, "ada")
+        loop.call_later(0.01, held.release)
+        return await outcomes.get()
+
+    assert asyncio.run(scenario()) == outcome
