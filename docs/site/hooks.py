@@ -27,9 +27,11 @@ USER_SECTIONS = {
         "getting-started/*",
     ),
     "Chat": (
+        "guides/turns",
         "guides/completions",
         "guides/personas",
         "guides/chat",
+        "guides/usage",
         "guides/search-by-meaning",
         "guides/frameworks",
         "guides/browser-access",
