@@ -127,13 +127,15 @@ $$;
 -- By sequence name, this shard's highest widened id, where this transaction has altered the sequence or its table.
 -- Those locks have waited for the transactions that drew ids.
 CREATE OR REPLACE FUNCTION pilotfish.highest_ids() RETURNS json
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_security = off SET pilotfish.unguarded = sharded AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
+    suspended text := current_setting('pilotfish.unguarded', true);
     altered oid[] := ARRAY(SELECT pilotfish.altered_relations());
     found record;
     highest bigint;
     floors jsonb := '{}';
 BEGIN
+    PERFORM set_config('pilotfish.unguarded', 'sharded', true);  -- only a superuser may put it in a SET clause
     FOR found IN SELECT * FROM pilotfish.widened_sequences() WHERE sequence = ANY (altered) OR relid = ANY (altered) LOOP
         CONTINUE WHEN NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = found.relid AND pg_relation_size(inhrelid) > 0);
         IF found.is_bare AND current_setting('transaction_isolation') = 'read committed' THEN
@@ -144,6 +146,7 @@ BEGIN
                 HINT = 'Use setval() instead of RESTART, or truncate the table first.';
         END IF;
     END LOOP;
+    PERFORM set_config('pilotfish.unguarded', coalesce(suspended, ''), true);
     RETURN floors;
 END $$;
 
