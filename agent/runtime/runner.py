@@ -110,6 +110,17 @@ async def _track_request(request: web.Request, handler: Callable[[web.Request], 
         limit.is_between_requests = request.content.is_eof
 
 
+@web.middleware
+async def _ignore_departure(request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]) -> web.StreamResponse:
+    """aiohttp would log a traceback for a client that has left before its streamed response."""
+    try:
+        return await handler(request)
+    except ConnectionResetError:
+        if request.transport is not None and not request.transport.is_closing():
+            raise
+        return web.Response(status=499)
+
+
 def make_runner(app: web.Application, silent_s: float = SILENT_S, **options: Any) -> web.AppRunner:
     """Create a `web.AppRunner` for an application that has not been started."""
     runner = _Runner(app, access_log=None, keepalive_timeout=KEEP_ALIVE_S, **options)
@@ -140,5 +151,6 @@ def make_runner(app: web.Application, silent_s: float = SILENT_S, **options: Any
 
     app.middlewares.insert(0, mark_active)
     app.middlewares.insert(0, _track_request)
+    app.middlewares.insert(0, _ignore_departure)
     app.cleanup_ctx.append(watched)
     return runner

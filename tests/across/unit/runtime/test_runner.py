@@ -6,6 +6,7 @@ import uvloop
 from aiohttp import web
 
 from agent.runtime.runner import HEADS_BYTES_MAX, make_runner
+from tests.harness.wait import until
 
 
 async def meet() -> None:
@@ -71,3 +72,31 @@ async def send_heads() -> None:
 
 def test_unfinished_heads_are_limited_each_and_together() -> None:
     uvloop.run(send_heads())
+
+
+async def leave_before_the_response() -> None:
+    app, handling = web.Application(), asyncio.get_running_loop().create_future()
+
+    async def stream(request: web.Request) -> web.StreamResponse:
+        handling.set_result(asyncio.current_task())
+        await until(lambda: request.transport is None, "the client to leave")
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(b"late")
+        return response
+
+    app.router.add_get("/", stream)
+    runner = make_runner(app)
+    await runner.setup()
+    await web.TCPSite(runner, "127.0.0.1", 0).start()
+    _, writer = await asyncio.open_connection(*runner.addresses[0][:2])
+    writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+    task = await handling
+    writer.close()
+    await asyncio.wait([task])
+    await runner.cleanup()
+
+
+def test_a_client_that_leaves_is_no_error(caplog) -> None:
+    asyncio.run(leave_before_the_response())
+    assert [record.message for record in caplog.records if record.name.startswith("aiohttp")] == []
