@@ -145,6 +145,14 @@ class Topics:
                     self.send_to_agent(agent, latest.data)
         return True
 
+    def is_delivered(self, name: str) -> bool:
+        """Whether every connected subscriber has applied or rejected the topic's latest document."""
+        latest = self.latest.get(name)
+        if latest is None:
+            return True
+        subscribers = (agent for agent, subscriptions in self._subscriptions.items() if name in subscriptions)
+        return all(latest.acked.get(agent) == latest.version or agent in latest.failed for agent in subscribers)
+
     def has_pending(self, agent: str) -> bool:
         """Whether the agent has documents waiting to be sent."""
         return agent in self._pending

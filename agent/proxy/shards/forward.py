@@ -49,6 +49,8 @@ class ShardForward(Forward):
         """The instance to try next, in place of the mapped owner."""
         self.newer_map_exists = False
         """Whether another agent has a newer map, which shows that a coordinator is at work."""
+        self.set_name = self.shards.name if self.shards.table is not None else ""
+        """The set that held the key when the request began."""
         self.unmarked = wire
         self.marked_by = self.shards.table
         """The map by which the slot was computed."""
@@ -81,6 +83,10 @@ class ShardForward(Forward):
             self.hash_key = max(self.use.slot(self.head, b""), 0)
         self._mark()
 
+    def _has_lost_set(self) -> bool:
+        """Whether a rollout had sent the request to a canary that has since gone back to a set of its own, with other keys."""
+        return self.shards.exclusive and self.hash_key >= 0 and self.set_name != "" and self.set_name == self.shards.left
+
     def _has_alternative(self, endpoint: Endpoint, now: float, code: int) -> bool:
         table = self.shards.table
         if table is not None and self.hash_key >= 0:
@@ -89,6 +95,8 @@ class ShardForward(Forward):
 
     def _pick(self, now: float, avoid: Endpoint | None) -> Endpoint | None:
         table = self.shards.table
+        if self._has_lost_set():
+            return None
         if table is not self.marked_by:
             self._follow_map()
         if self.policy.relays and (table is None or (not table.relayers and self.path.connector.workload is not None)):
@@ -140,6 +148,9 @@ class ShardForward(Forward):
     # -- waiting
 
     def _on_no_endpoint(self, now: float) -> None:
+        if self._has_lost_set():
+            self._fail_unavailable(now, f"slot {self.hash_key} went back to {self.set_name} while the request waited")
+            return
         if self._ask_peer(now) or self._hold(now):
             return
         shards = self.shards

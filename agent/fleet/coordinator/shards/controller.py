@@ -23,6 +23,8 @@ from agent.fleet.placement.rates import base_rate, gathered
 GUARD: Final = "shards"
 VERSIONS_MAX: Final = 64
 """Number of recent maps per set for which the document version can be translated to the map version."""
+REROUTE_S: Final = 2.0
+"""Time for callers to reroute their waiting requests by a map that they have applied. A caller that is later fails them instead."""
 
 
 class ShardController:
@@ -37,6 +39,7 @@ class ShardController:
         """By the service of each rollout. None if that moves no slices."""
         self._versions: dict[str, dict[int, int]] = {}
         self._loads: dict[str, Loads] = {}
+        self._rerouting_since: dict[str, float] = {}
         self._no_load = Loads()
         """Shared by the sets without live owners, since it holds a number for every slot."""
 
@@ -51,7 +54,7 @@ class ShardController:
 
     def forget(self, name: str) -> None:
         """Drop a set that has been deleted from the store."""
-        for by_set in (self.planners, self._versions, self._loads):
+        for by_set in (self.planners, self._versions, self._loads, self._rerouting_since):
             by_set.pop(name, None)
         self.fleet.topics.withdraw(topic(name))
 
@@ -135,7 +138,18 @@ class ShardController:
         The caller must store it, then call `publish`. `refresh` rereads the load, as rebalancing (`spread`) always does.
         """
         loads = self.loads(name, spread or refresh)
+        self.planners[name].awaits_callers = self._awaits_callers(name, wall)
         return self.begun(self.planners[name].next(self.owners(name), self.overrides, loads, wall, self.fleet.old_leases_expired(), spread))
+
+    def _awaits_callers(self, name: str, wall: float) -> bool:
+        """Whether a caller of the joined set may still hold a request that it has not rerouted by a map without the canary."""
+        known = self.planners[name].map
+        if known is None or not known.joined or known.canary:
+            self._rerouting_since.pop(name, None)
+            return False
+        if name not in self._rerouting_since and self.fleet.topics.is_delivered(topic(known.joined)):
+            self._rerouting_since[name] = wall
+        return abs(wall - self._rerouting_since.get(name, wall)) < REROUTE_S
 
     def begun(self, change: Change | None) -> Change | None:
         """Withhold the affected leases before the change is stored."""

@@ -79,6 +79,8 @@ class ShardPlanner:
         """That of the set's latest rollout."""
         self.joining = ""
         """The set whose owners are that canary, while the rollout needs them."""
+        self.awaits_callers = False
+        """Some callers of the joined set may not have rerouted their requests yet."""
         self._up: dict[str, bool] = {}
 
     def policy_json(self) -> dict[str, Any]:
@@ -227,8 +229,15 @@ class ShardPlanner:
     # -- versions
 
     def _joined(self) -> str:
-        """Return the set that shares the next map. One stays until its owners have handed over their last slice."""
-        return self.map.joined if self.map is not None and self.map.joined and self.map.canary else self.joining
+        """Return the set that shares the next map.
+
+        One stays until its owners have handed over their last slice, and its callers know that. Their waiting requests would otherwise
+        follow that set's own next map, to a second owner.
+        """
+        is_leaving = self.awaits_callers and not self.joining
+        if self.map is not None and self.map.joined and (self.map.canary or is_leaving):
+            return self.map.joined
+        return self.joining
 
     def _boundary(self) -> int:
         return first_canary_slot(self.canary.share if self.canary is not None else 0.0)

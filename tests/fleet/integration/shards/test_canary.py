@@ -1,8 +1,12 @@
 """A rollout of a sharded service, whose new version names a set of its own in its file."""
 
+import signal
+import time
+
 import pytest
 
 from agent.core.placement.slots import SLOTS, slot_of
+from agent.fleet.coordinator.shards.controller import REROUTE_S
 from tests.harness.coordinator.chat_pods import SHARDS, UNANSWERED, ChatFleet, EventStream, exchange
 from tests.harness.coordinator.processes import CoordinatorProcess, ask
 from tests.harness.wait import wait_until
@@ -58,6 +62,20 @@ def test_websockets_follow_their_keys_through_a_rollout_and_its_rollback(head, m
         wait_until(lambda: post_to_canary("chat-2") == 200, "the canary to serve its own set")
         assert post_to_canary("chat") == 421, "a caller that still has the rollout's map must not find a second owner"
         reconnect(dict.fromkeys(ROOMS, "old"))
+
+
+def test_the_canary_keeps_the_services_map_until_a_paused_caller_has_it(head):
+    with ChatFleet([head], {"chat-2": {"shards": CANARY}}, mode="exclusive") as fleet:
+        start_both(fleet)
+        fleet.call("PUT", "/v1/rollouts/chat", PLAN)
+        wait_until(lambda: servers(fleet) == HALF, "the first step")
+        fleet.caller.process.send_signal(signal.SIGSTOP)
+        fleet.call("POST", "/v1/rollouts/chat/back")
+        time.sleep(REROUTE_S + 1)  # the length of the pause
+        assert fleet.call("GET", "/v1/shards/chat-2")["owners"] == 0
+        fleet.caller.process.send_signal(signal.SIGCONT)
+        wait_until(lambda: fleet.call("GET", "/v1/shards/chat-2")["owners"] == 1, "the canary to leave the set")
+        assert servers(fleet) == dict.fromkeys(ROOMS, "old")
 
 
 def test_a_step_waits_for_an_exclusive_keys_reply_and_sends_keyless_requests_by_its_share(head):

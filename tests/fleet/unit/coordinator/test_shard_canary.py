@@ -79,6 +79,16 @@ def test_a_canary_gets_nothing_beyond_its_share_until_the_old_version_is_gone(mo
     assert set(shards.settle(0.0)) == {"new"}
 
 
+def test_a_joined_set_leaves_only_once_its_callers_have_rerouted():
+    shards = Set("exclusive", "old", "new")
+    shards.planner.joining = "chat-2"
+    shards.settle(1.0)
+    shards.planner.joining, shards.planner.awaits_callers = "", True
+    assert (set(shards.settle(0.0)), shards.planner.map.joined) == ({"old"}, "chat-2")
+    shards.planner.awaits_callers = False
+    assert (set(shards.settle(0.0)), shards.planner.map.joined) == ({"old"}, "")
+
+
 def test_a_manual_move_cannot_change_a_slots_version():
     shards = Set("slices", "old", "new")
     shards.settle(0.5)
