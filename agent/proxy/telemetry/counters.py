@@ -41,8 +41,28 @@ ROUTE_SERIES_MAX: Final = 256
 OTHER_ROUTES: Final = "other"
 CREDENTIAL_NAMES_MAX: Final = 32
 CLASSES: Final = 6
-_SHORT_BOUNDS_S: Final = (0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01)
-LATENCY_BOUNDS_S: Final[tuple[float, ...]] = (*_SHORT_BOUNDS_S, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
+LATENCY_BOUNDS_S: Final = (
+    0.00005,
+    0.0001,
+    0.00025,
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+    30.0,
+)
+
+
 _FINE_US: Final = 10_000
 _FINE: Final[bytes] = bytes(bisect_left(LATENCY_BOUNDS_S, (micros + 1) / 1_000_000.0) for micros in range(_FINE_US))
 """The bucket index for each microsecond up to 10 ms, which avoids a search. All bounds are whole microseconds."""

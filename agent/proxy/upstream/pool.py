@@ -3,7 +3,6 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from random import random
 from time import perf_counter
 from typing import Final
@@ -41,19 +40,19 @@ AGE_JITTER: Final = 0.25
 """A connection retires up to this share before its maximum age, so that those opened together do not reconnect together."""
 
 
-@dataclass
 class PoolLimits:
     """The bounds of one service's pools, with the head limits that its connections enforce."""
 
-    connections_max: int
-    idle_max: int
-    idle_timeout_s: float
-    pending_max: int
-    connect_timeout_s: float = 1.0
-    age_max_s: float = 0.0
-    dns_ttl_s: float = 5.0
-    head_bytes_max: int = 32_768
-    header_count_max: int = 128
+    def __init__(self, connections_max: int, idle_max: int, idle_timeout_s: float, pending_max: int) -> None:
+        self.connections_max = connections_max
+        self.idle_max = idle_max
+        self.idle_timeout_s = idle_timeout_s
+        self.pending_max = pending_max
+        self.connect_timeout_s = 1.0
+        self.age_max_s = 0.0
+        self.dns_ttl_s = 5.0
+        self.head_bytes_max = 32_768
+        self.header_count_max = 128
 
 
 class Pool(ConnectionHome):

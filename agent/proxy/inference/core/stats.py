@@ -7,8 +7,27 @@ from typing import Final, NamedTuple
 from agent.core.histogram import Histogram
 
 DURATION_BOUNDS_S: Final = tuple(0.01 * 2**power for power in range(14))
-_CONVENTIONAL_BOUNDS_S: Final = (0.001, 0.005, 0.01, 0.02, 0.04, 0.06, 0.08, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0)
-FIRST_TOKEN_BOUNDS_S: Final[tuple[float, ...]] = (*_CONVENTIONAL_BOUNDS_S, 20.0, 40.0, 80.0)
+FIRST_TOKEN_BOUNDS_S: Final[tuple[float, ...]] = (
+    0.001,
+    0.005,
+    0.01,
+    0.02,
+    0.04,
+    0.06,
+    0.08,
+    0.1,
+    0.25,
+    0.5,
+    0.75,
+    1.0,
+    2.5,
+    5.0,
+    7.5,
+    10.0,
+    20.0,
+    40.0,
+    80.0,
+)
 """The last three extend the conventions, for servers with a queue."""
 PER_TOKEN_BOUNDS_S: Final[tuple[float, ...]] = (0.01, 0.025, 0.05, 0.075, 0.1, 0.15, 0.2, 0.3, 0.4, 0.5, 0.75, 1.0, 2.5)
 TOKEN_BOUNDS: Final = tuple(4.0**power for power in range(14))
