@@ -39,8 +39,12 @@ class LatencyWindow:
         self._readings: deque[list[int]] = deque(maxlen=WINDOW + 1)
 
     def read(self, counters: ServiceCounters) -> None:
-        histograms = [series.buckets for series in counters.table if series is not None]
-        self._readings.append([sum(counts) for counts in zip(*histograms, strict=True)])
+        buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
+        for series in counters.table:
+            if series is not None:
+                for bucket, count in enumerate(series.buckets):
+                    buckets[bucket] += count
+        self._readings.append(buckets)
 
     def latency(self) -> tuple[Latency | None, int]:
         """Return the latency summary (None with too few requests) and the request count."""

@@ -4,14 +4,13 @@ These schemes authenticate the connection: the server treats every later request
 its first such request, a client connection has upstream connections of its own, stays with one endpoint, and bypasses the cache.
 """
 
-from dataclasses import replace
 from typing import Final
 
 from agent.core.http import fields as f
 from agent.core.http.head import RequestHead
 from agent.proxy.routing.cluster import Cluster
 from agent.proxy.routing.endpoint import Endpoint
-from agent.proxy.upstream.pool import Pool
+from agent.proxy.upstream.pool import Pool, PoolLimits
 
 IDLE_S: Final = 86_400.0
 """The login lasts as long as the client's connection, which has its own idle timeout."""
@@ -47,7 +46,12 @@ class PrivatePools:
         self._endpoints[cluster] = endpoint
         pool = self._pools.get(shared)
         if pool is None:
-            limits = replace(shared.limits, idle_max=max(shared.limits.idle_max, 1), idle_timeout_s=IDLE_S, age_max_s=0.0)
+            model = shared.limits
+            limits = PoolLimits(model.connections_max, max(model.idle_max, 1), IDLE_S, model.pending_max)
+            limits.connect_timeout_s = model.connect_timeout_s
+            limits.dns_ttl_s = model.dns_ttl_s
+            limits.head_bytes_max = model.head_bytes_max
+            limits.header_count_max = model.header_count_max
             pool = self._pools[shared] = Pool(shared.loop, shared.wheel, shared.host, shared.port, limits)
             pool.dialer = shared.dialer
             pool.name = shared.name
