@@ -77,10 +77,15 @@ class Limiter:
             buckets[key] = bucket
         elif self._kind:
             buckets.move_to_end(key)
-        tokens = min(bucket[0] + max(now - bucket[1], 0.0) * self.rate, self.burst)
+        tokens = bucket[0] + max(now - bucket[1], 0.0) * self.rate
+        if tokens > self.burst:
+            tokens = self.burst
         bucket[1] = now
-        missing = 0.0 if tokens >= 1.0 else 1.0 - tokens - self._held.get(key, 0)  # the call may wait for the held tokens
-        if missing <= 0.0:
+        if tokens >= 1.0:
+            bucket[0] = tokens - 1.0
+            return 0.0
+        missing = 1.0 - tokens - self._held.get(key, 0)
+        if missing <= 0.0:  # the call may wait for the held tokens
             bucket[0] = tokens - 1.0
             return 0.0
         bucket[0] = tokens
