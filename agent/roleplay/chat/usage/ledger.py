@@ -92,9 +92,10 @@ class Ledger:
             owed.update(amounts)
             return
         while sent := +owed:
-            await asyncio.sleep(RETRY_S)
             if await self._write(name, sent, user, started_at):
                 owed.subtract(sent)
+            else:
+                await asyncio.sleep(RETRY_S)
         del self._owed[name]
 
     async def _write(self, name: str, amounts: _Amounts, user: str, started_at: float) -> bool:

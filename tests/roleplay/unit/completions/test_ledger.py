@@ -39,6 +39,19 @@ async def test_charges_during_a_long_outage_take_one_task_per_user_and_are_recor
     assert not ledger.tasks
 
 
+@in_virtual_time
+async def test_an_active_users_charges_are_prompt_again_after_an_outage():
+    endpoint = Endpoint()
+    endpoint.results["documents.update"] = ApiError(503, "storage_unavailable", "no owner", NO)
+    await endpoint.ledger.charge("ann", REPLY, 0.0, 0.1)
+    endpoint.results["documents.update"] = {}
+    endpoint.calls.clear()
+    for _ in range(20):
+        await asyncio.sleep(RETRY_S / 5)
+        await endpoint.ledger.charge("ann", REPLY, 0.0, 0.1)
+    assert totals(endpoint.calls["documents.update"])["ann", "calls"] == 21
+
+
 @pytest.mark.parametrize(
     ("error", "is_logged"),
     [
