@@ -17,13 +17,12 @@ from agent.admin.common import CommonApi, HealthApi
 from agent.admin.objectives import ObjectivesApi
 from agent.admin.page import PageApi
 from agent.admin.router import LazyRoutes, add_routes
-from agent.core.host_port import host_and_port
 from agent.core.statuses import ReloadStatus
 from agent.framework.context import AgentContext
 from agent.framework.feature import FeatureSet
 from agent.framework.spec import AdminRoutes, resolve
 from agent.runtime.origin_checks import foreign_site, known_name
-from agent.runtime.runner import make_runner
+from agent.runtime.runner import listen, make_runner
 from agent.runtime.unix_socket import UnixSocket
 
 
@@ -85,15 +84,12 @@ class AdminServer:
         await runner.setup()
         paths = {}
         for address in addresses:
-            site: web.BaseSite
             if address.startswith("unix:"):
                 sock = UnixSocket(address[5:]).socket
                 paths[sock.getsockname()] = address[5:]
-                site = web.SockSite(runner, sock)
+                await web.SockSite(runner, sock).start()
             else:
-                host, port = host_and_port(address)
-                site = web.TCPSite(runner, host, port, ssl_context=tls, reuse_port=self.agent.settings.listen.reuse_port)
-            await site.start()
+                await listen(runner, address, tls, reuse_port=self.agent.settings.listen.reuse_port)
         return [_format_address(paths.get(place, place)) for place in runner.addresses]
 
     async def stop(self) -> None:

@@ -25,6 +25,7 @@ from agent.database.sql.errors import CANNOT_CONNECT, INVALID_PASSWORD, TOO_MANY
 from agent.runtime.log import Logger
 from agent.runtime.shielding import shielded
 from agent.runtime.task_set import TaskSet
+from agent.runtime.tls.handshake_room import room_for_handshake
 from agent.runtime.trust import server_context
 
 _LOGIN_TIMEOUT_S: Final = 60.0
@@ -252,12 +253,8 @@ class Listener:
             requests.remove(code)
             if code == wire.GSS_REQUEST or tls is None:
                 client.write(b"N")
-            elif client.buffer:
-                raise wire.malformed("unencrypted data follows the TLS request")
             else:
-                client.write(b"S")
-                loop, protocol = asyncio.get_running_loop(), cast(asyncio.Protocol, client)
-                client.use_transport(await loop.start_tls(client.transport, protocol, _tls_context(tls), server_side=True))
+                await _start_tls(client, tls)
         if code == wire.CANCEL_REQUEST:
             if body[4:] in self.sessions:
                 await shielded(self.sessions[body[4:]].cancel())
@@ -290,6 +287,18 @@ class Listener:
         config = self._backends.config
         if name not in (configured_url(config, shard).database for shard in config.shards):
             raise SqlError("3D000", f'database "{name}" does not exist', f'This router serves "{configured_url(config).database}".')
+
+
+async def _start_tls(client: ClientConnection, tls: DatabaseTls) -> None:
+    peer = client.transport.get_extra_info("peername")
+    async with room_for_handshake(peer[0] if peer else "", _LOGIN_TIMEOUT_S):
+        if client.buffer:  # checked after the wait, or it would pass for encrypted data
+            raise wire.malformed("unencrypted data follows the TLS request")
+        if client.transport.is_closing():
+            raise ConnectionResetError("the client has left")
+        client.write(b"S")
+        loop, protocol = asyncio.get_running_loop(), cast(asyncio.Protocol, client)
+        client.use_transport(await loop.start_tls(client.transport, protocol, _tls_context(tls), server_side=True))
 
 
 def _startup_parameters(client: ClientConnection, version: int, body: bytes) -> dict[str, str]:

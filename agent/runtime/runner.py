@@ -7,9 +7,13 @@ then exhaust the process's file descriptors or memory.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final
+from ssl import SSLContext
+from typing import Any, Final, cast
 
 from aiohttp import web
+
+from agent.core.host_port import host_and_port, join_address
+from agent.runtime.tls.listener import TlsListener
 
 SILENT_S: Final = 10.0
 """Time from connecting to the end of the first request head. Enforcement may be up to 50% late."""
@@ -154,3 +158,36 @@ def make_runner(app: web.Application, silent_s: float = SILENT_S, **options: Any
     app.middlewares.insert(0, _ignore_departure)
     app.cleanup_ctx.append(watched)
     return runner
+
+
+class _TlsSite(web.BaseSite):
+    def __init__(self, runner: web.AppRunner, listener: TlsListener) -> None:
+        super().__init__(runner)
+        self._listener = listener
+
+    @property
+    def name(self) -> str:
+        return "https"
+
+    async def start(self) -> None:
+        await super().start()
+        self._server = cast("asyncio.Server", self._listener)  # the runner reads its `sockets`
+
+    async def stop(self) -> None:
+        self._server = None
+        await super().stop()
+        await self._listener.stop()
+
+
+async def listen(runner: web.AppRunner, address: str, context: SSLContext | None, *, reuse_port: bool = False) -> str:
+    """Add a TCP listener to a runner that is set up, and return its bound address. Raises OSError."""
+    assert runner.server is not None
+    host, port = host_and_port(address)
+    if context is None:
+        earlier = len(runner.addresses)
+        await web.TCPSite(runner, host, port, reuse_port=reuse_port).start()
+        return join_address(*runner.addresses[earlier][:2])
+    listener = TlsListener(context, runner.server)
+    await listener.start(host, port, reuse_port=reuse_port)
+    await _TlsSite(runner, listener).start()
+    return join_address(*listener.sockets[0].getsockname()[:2])

@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import sys
+from asyncio import sslproto
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -39,6 +40,8 @@ AGENT_CONFIG_BYTES_MAX: Final = 127 * 1024
 """Linux limits an environment variable to 128 KiB, and Kubernetes an object's annotations to 256 KiB in total."""
 API_CONNECTIONS_MAX: Final = 48
 """Watches hold about 15 for good. The rest serve admissions, TokenReviews and Events."""
+TLS_READ_BUFFER_BYTES: Final = 4096
+"""asyncio gives each TLS connection 256 KiB by default, and every agent holds a connection."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -143,6 +146,7 @@ async def _serve(config: InjectorConfig, agent_configs: tuple[str, str], log: Lo
 
     open_files()
     shared_budget().follow(process_limit(os.environ))
+    sslproto.SSLProtocol.max_size = TLS_READ_BUFFER_BYTES
     webhook = Webhook(config, agent_configs, log, render_injector, SIDECAR_PORTS)
     addresses = {}
     async with asyncio.TaskGroup() as tasks, AsyncExitStack() as cleanup:  # a crashed task ends the process

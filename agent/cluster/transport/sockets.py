@@ -4,10 +4,12 @@ import asyncio
 import errno
 import socket
 import ssl
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 from agent.cluster.transport import Receiver
 from agent.core.host_port import Place
+from agent.runtime.tls.handshake_room import room_for_handshake
 
 if TYPE_CHECKING:
     from agent.runtime.tls.mutual import MutualTls
@@ -57,11 +59,10 @@ class SocketConnection:
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(STREAM_BUFFER_BYTES, loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
-        secured: dict[str, Any] = {}
-        if self._tls is not None:
-            secured = {"ssl": self._tls.server_context(), "ssl_handshake_timeout": HANDSHAKE_TIMEOUT_S}
+        context = self._tls.server_context() if self._tls is not None else None
         try:
-            transport, _ = await loop.connect_accepted_socket(lambda: protocol, self._socket, **secured)
+            async with room_for_handshake(self.source[0], HANDSHAKE_TIMEOUT_S) if context else nullcontext():
+                transport, _ = await loop.connect_accepted_socket(lambda: protocol, self._socket, ssl=context)
         except BaseException:
             self._socket.close()
             raise

@@ -1,11 +1,9 @@
 """Installs the guards and TLS listeners, and applies changes to tokens and grants."""
 
-import asyncio
 import secrets
-from collections.abc import Callable
 from datetime import date
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from agent.access.admin_guard import AdminGuard
 from agent.access.audit import AuditLog
@@ -25,6 +23,7 @@ from agent.runtime.api.connection import ApiConnection
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.guard import Guard
 from agent.runtime.api.live import LiveConnection
+from agent.runtime.tls.listener import TlsListener
 
 if TYPE_CHECKING:
     from agent.access.member_guard import GrantGuard
@@ -43,7 +42,7 @@ class AccessFeature(Feature):
         self._audit = AuditLog(self.agent.log, self._make_trail(settings), default_user)
         self._admin_guard = AdminGuard(lambda: self._policy, self._audit)
         self._token = self.agent.provide(SYSTEM_TOKEN, secrets.token_urlsafe(32))
-        self._listener: asyncio.Server | None = None
+        self._listener: TlsListener | None = None
         self._checked_on: date | None = None
         if settings.access is not None:
             self.agent.admin_middlewares.append(self._admin_guard.middleware)
@@ -123,10 +122,8 @@ class AccessFeature(Feature):
             agent.admin_tls = (config.admin, tls.listener)
         if config.api and (server := agent.get(API)) is not None:
             host, port = host_and_port(config.api)
-            factory = cast("Callable[[], asyncio.Protocol]", partial(ApiConnection, server))
-            self._listener = await agent.loop.create_server(
-                factory, host, port, ssl=tls.listener, ssl_handshake_timeout=server.config.head_timeout
-            )
+            self._listener = TlsListener(tls.listener, partial(ApiConnection, server), server.config.head_timeout)
+            await self._listener.start(host, port)
             agent.addresses["api_tls"] = [f"{host}:{self._listener.sockets[0].getsockname()[1]}"]
             agent.management_addresses += agent.addresses["api_tls"]
 
@@ -156,6 +153,6 @@ class AccessFeature(Feature):
     async def stop(self) -> None:
         self._audit.flush(everything=True)
         if self._listener is not None:
-            self._listener.close()
+            await self._listener.stop()
         if self._audit.trail is not None:
             await self._audit.trail.close()

@@ -4,11 +4,7 @@ import asyncio
 import base64
 import os
 import re
-import socket
 import ssl
-from asyncio import sslproto
-from collections.abc import Callable
-from contextlib import suppress
 from io import FileIO
 from tempfile import TemporaryFile
 from time import time
@@ -17,7 +13,6 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from agent.core.host_port import host_and_port, join_address
 from agent.fleet.identity.authority import (
     CERTIFICATES_PATH,
     ISSUER_NAME,
@@ -34,7 +29,7 @@ from agent.fleet.injector.config import IssuerConfig
 from agent.fleet.injector.constants import TOKEN_AUDIENCE
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
 from agent.runtime.log import Logger
-from agent.runtime.runner import make_runner
+from agent.runtime.runner import listen, make_runner
 from agent.runtime.trust import load_certificate
 
 STATE_KEY: Final = "authority.json"
@@ -42,59 +37,6 @@ REQUEST_BYTES_MAX: Final = 8192
 REVIEWS_MAX: Final = 128
 """TokenReviews in flight. Further callers get 429 and retry."""
 _ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9][a-z0-9-]*):([a-z0-9][a-z0-9.-]*)")
-HANDSHAKES_MAX: Final = 256
-HANDSHAKE_S: Final = 5.0
-BACKLOG: Final = 128
-"""A longer queue fills with clients that have given up by their turn. Beyond it, clients resend their SYN, at no cost here."""
-ACCEPT_INTERVAL_S: Final = 0.001
-"""One connection per event-loop iteration at most, so that a burst cannot delay the heartbeats of established streams."""
-READ_BUFFER_BYTES: Final = 4096
-ACCEPT_RETRY_S: Final = 0.1
-
-
-class TlsListener:
-    """A TLS listener that bounds concurrent handshakes. In a burst, the rest wait in the kernel's queue, where they cost no memory or CPU.
-
-    Raises OSError if it cannot listen.
-    """
-
-    def __init__(self, address: str, context: ssl.SSLContext, protocol: Callable[[], asyncio.Protocol]) -> None:
-        # asyncio gives each TLS connection a read buffer of this size, 256 KiB by default, and every agent holds a connection.
-        sslproto.SSLProtocol.max_size = READ_BUFFER_BYTES
-        host, port = host_and_port(address)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._socket = socket.create_server((host, port), family=family, backlog=BACKLOG)
-        self._socket.setblocking(False)  # noqa: FBT003
-        self.address = join_address(host, self._socket.getsockname()[1])
-        self._context = context
-        self._protocol = protocol
-        self._slots = asyncio.Semaphore(HANDSHAKES_MAX)
-        self._task = asyncio.create_task(self._accept())
-
-    async def close(self) -> None:
-        self._task.cancel()
-        await asyncio.wait([self._task])
-        self._socket.close()
-
-    async def _accept(self) -> None:
-        async with asyncio.TaskGroup() as handshakes:
-            while await self._slots.acquire():
-                try:
-                    connection, _ = await asyncio.get_running_loop().sock_accept(self._socket)
-                except OSError:  # out of file descriptors, or the client is gone
-                    self._slots.release()
-                    await asyncio.sleep(ACCEPT_RETRY_S)
-                else:
-                    handshakes.create_task(self._handshake(connection))
-                    await asyncio.sleep(ACCEPT_INTERVAL_S)
-
-    async def _handshake(self, connection: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        try:
-            with suppress(OSError):
-                await loop.connect_accepted_socket(self._protocol, connection, ssl=self._context, ssl_handshake_timeout=HANDSHAKE_S)
-        finally:
-            self._slots.release()
 
 
 def _memory_file() -> FileIO:
@@ -113,7 +55,6 @@ class Issuer:
         self._log = log
         self._poll_s = min(30.0, config.certificate_lifetime / 20)
         self._authority: Authority | None = None
-        self._listener: TlsListener | None = None
         self._reviews = asyncio.Semaphore(REVIEWS_MAX)
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -131,13 +72,9 @@ class Issuer:
         """Load or create the CA, listen, and return the address. Raises OSError."""
         await self._sync()
         await self._runner.setup()
-        assert self._runner.server is not None
-        self._listener = TlsListener(self._config.listen, self._context, self._runner.server)
-        return self._listener.address
+        return await listen(self._runner, self._config.listen, self._context)
 
     async def stop(self) -> None:
-        if self._listener is not None:
-            await self._listener.close()
         await self._runner.cleanup()
 
     async def run(self) -> None:

@@ -12,7 +12,6 @@ from aiohttp import web
 from cryptography import x509
 from msgspec import structs
 
-from agent.core.host_port import host_and_port, join_address
 from agent.fleet.injector.cluster_state import ClusterState
 from agent.fleet.injector.config import InjectorConfig
 from agent.fleet.injector.discovery.server import DiscoveryServer
@@ -25,7 +24,7 @@ from agent.fleet.injector.review_limits import REVIEW_BYTES_MAX, limit_reviews
 from agent.fleet.kubernetes.client import Kubernetes, KubernetesError
 from agent.runtime.bodies import read_json
 from agent.runtime.log import Logger
-from agent.runtime.runner import make_runner
+from agent.runtime.runner import listen, make_runner
 from agent.runtime.tls.cert_reload import ReloadingFiles
 from agent.runtime.trust import load_certificate, server_context
 
@@ -152,10 +151,7 @@ class Webhook:
         app.router.add_get("/metrics", self._metrics)
         self._runner = make_runner(app, handle_signals=False)
         await self._runner.setup()
-        host, port = host_and_port(self._config.listen)
-        await web.TCPSite(self._runner, host, port, ssl_context=certificate.context).start()
-        bound = self._runner.addresses[0]
-        self.address = join_address(bound[0], bound[1])
+        self.address = await listen(self._runner, self._config.listen, certificate.context)
         self._watching = asyncio.get_running_loop().create_task(certificate.watch(self._log))
 
     async def stop(self) -> None:

@@ -1,7 +1,8 @@
 """Room in the byte budget for the TLS handshakes of clients, which hold memory before they have authenticated."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Final
 
 from agent.runtime.byte_budget import GUARANTEED_SHARE, Use, shared_budget
@@ -51,3 +52,22 @@ class HandshakeRoom:
         self._claim.release()
         if self._timer is not None:
             self._timer.cancel()
+
+
+@asynccontextmanager
+async def room_for_handshake(address: str, timeout_s: float) -> AsyncIterator[None]:
+    """Raises TimeoutError if the wait and the handshake take too long together, or if the handshake must give way."""
+    granted = asyncio.Event()
+    async with asyncio.timeout(timeout_s) as deadline:
+
+        def give_way() -> None:
+            if not deadline.expired():
+                deadline.reschedule(0)
+
+        room = HandshakeRoom(address, granted.set, give_way)
+        try:
+            if not room.is_granted:
+                await granted.wait()
+            yield
+        finally:
+            room.release()

@@ -7,7 +7,6 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from agent.core.host_port import host_and_port, join_address
 from agent.fleet.coordinator.access_control import CALLER, AccessControl, Caller
 from agent.fleet.coordinator.api.forward import Forwarder, no_leader
 from agent.fleet.coordinator.audit import RECORDED, Audit
@@ -17,7 +16,7 @@ from agent.runtime.api.errors import NO, UNKNOWN, ApiError
 from agent.runtime.log import Logger
 from agent.runtime.origin_checks import foreign_site, known_name
 from agent.runtime.routes import Route
-from agent.runtime.runner import make_runner
+from agent.runtime.runner import listen, make_runner
 from agent.runtime.unix_socket import UnixSocket
 
 BODY_BYTES_MAX: Final = 1024 * 1024
@@ -65,11 +64,7 @@ class Api:
     async def listen(self, address: str, context: ssl.SSLContext | None) -> str:
         """Add a TCP listener, and return its bound address. Raises OSError."""
         assert self._runner is not None
-        earlier = len(self._runner.addresses)
-        host, port = host_and_port(address)
-        await web.TCPSite(self._runner, host, port, ssl_context=context).start()
-        host, bound = self._runner.addresses[earlier][:2]
-        return join_address(host, bound)
+        return await listen(self._runner, address, context)
 
     async def stop(self) -> None:
         if self._runner is not None:

@@ -6,9 +6,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from aiohttp import web
-
-from agent.core.host_port import host_and_port, host_of, join_address
+from agent.core.host_port import host_of, join_address
 from agent.fleet.coordinator.config import CoordinatorTls
 from agent.fleet.coordinator.part import Context
 from agent.fleet.coordinator.scaling.autoscaler import UNKNOWN, Autoscaler
@@ -20,7 +18,7 @@ from agent.fleet.coordinator.scaling.kubernetes import ScaleClient, replicas_of
 from agent.fleet.coordinator.scaling.status_cache import StatusCache
 from agent.fleet.coordinator.scaling.webhook import deliver
 from agent.fleet.coordinator.tls import ApiTls
-from agent.runtime.runner import make_runner
+from agent.runtime.runner import listen, make_runner
 
 AGAIN_S: Final = 5.0
 
@@ -112,10 +110,7 @@ class ScalerServers:
         runner = make_runner(app, shutdown_timeout=1.0)
         await runner.setup()
         try:
-            host, port = host_and_port(config.listen)
-            site = web.TCPSite(runner, host, port, ssl_context=tls.listener)
-            await site.start()
-            self._listening("external_metrics", join_address(host, runner.addresses[0][1]))
+            self._listening("external_metrics", await listen(runner, config.listen, tls.listener))
             await tls.watch(self._context.log)
         finally:
             await runner.cleanup()
