@@ -52,6 +52,7 @@ AREAS = {
             "roleplay/browser/gateway.py",
             "roleplay/browser/tokens.py",
             "runtime/api/user_*.py",
+            "documents/subjects/revoked_watches.py",
             "documents/api/endpoints.py",
             "roleplay/chat/rules.py",
         ],

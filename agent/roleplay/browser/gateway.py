@@ -2,36 +2,31 @@
 
 import asyncio
 import time
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
 from hashlib import blake2b
 from typing import Final
 
-import msgspec
-from msgspec import Raw, Struct
-
 from agent.core.http.head import RequestHead
-from agent.core.token_bucket import TokenBucket
 from agent.documents.subjects.erased_users import ErasedUsers
-from agent.documents.subjects.revocation import REVOKED_DETAIL, TOKEN_REVOKED
+from agent.documents.subjects.revoked_watches import RevokedWatches
 from agent.roleplay.browser.routes import OpenRoute, open_routes
 from agent.roleplay.browser.tokens import expired, verify
 from agent.roleplay.chat.memory_page import files as memory_page
 from agent.runtime.api import live, wire
-from agent.runtime.api.call import Call, RelayWriter
+from agent.runtime.api.call import Call
 from agent.runtime.api.errors import NO, ApiError
 from agent.runtime.api.guard import UserAudit, peer_of
-from agent.runtime.api.live import LiveWatch
 from agent.runtime.api.plan import TIMEOUT_S_MAX, CallPlan, Route
 from agent.runtime.api.router import ALL, ONE, Router
 from agent.runtime.api.server import ApiServer
 from agent.runtime.api.user_grant import VerifiedToken
 from agent.runtime.api.user_key import authorization_of
+from agent.runtime.api.user_limits import IN_FLIGHT_MAX, UserLimits
 from agent.runtime.api.user_request import UserRequest, forbidden, quoted
 from agent.runtime.log import Logger
-from agent.runtime.task_set import TaskSet
 
 BYTES_PER_REQUEST: Final = 4096
 """Each further share of a body counts as another request, which bounds how fast a user can add data."""
@@ -51,111 +46,6 @@ _CORS: Final = (
     b"Access-Control-Expose-Headers: ETag, Retry-After, Pilotfish-Cell, Pilotfish-Started\r\n"
     b"Vary: Origin\r\n"
 )
-BURST_S: Final = 5.0
-"""An idle user may send this many seconds' worth of requests at once."""
-IN_FLIGHT_MAX: Final = 32
-"""Per user: this many requests, including long polls, and as many live watches."""
-SWEEP_USERS: Final = 200
-SWEEP_S: Final = 60.0
-"""How often each user is checked for being idle. Only memory depends on it."""
-Request = Call | LiveWatch
-"""A watch of a live connection is in flight until it has delivered a page, however often it is read."""
-LOAD_S: Final = 2.0
-"""How long a watch waits for an agent that has just started to learn the recent erasures."""
-READ_S: Final = 5.0
-
-
-class _Listed(Struct):
-    value: Raw
-
-
-class _Page(Struct):
-    """Of a listing or a conversation."""
-
-    documents: list[_Listed] = []
-    messages: list[Raw] = []
-    deleted: list[Raw] = []
-    reset: bool = False
-
-    @property
-    def only_removes(self) -> bool:
-        if self.messages or any(bytes(document.value) != b"null" for document in self.documents):
-            return False
-        return bool(self.documents or self.deleted or self.reset)
-
-
-def _run_handler(call: Call) -> None:
-    route = call.plan.route
-    assert route.handler is not None
-    try:
-        route.handler(route.owner, call)
-    except ApiError as error:
-        call.fail(error)
-
-
-class RevokedWatches:
-    """Ends the watches of a user token that is older than its user's erasure.
-
-    A page that cannot get another token should still see its data disappear. A request with a cursor is therefore read once more, without
-    waiting. If that page only removes data, it is the response. Any other outcome becomes 401.
-    """
-
-    def __init__(self, erased: ErasedUsers) -> None:
-        self._erased = erased
-        self._tasks = TaskSet()
-
-    def may_concern(self, token: VerifiedToken) -> bool:
-        return not self._erased.loaded.is_set() or self.is_revoked(token)
-
-    def is_revoked(self, token: VerifiedToken) -> bool:
-        return self._erased.revokes(token.grant.user, token.issued_at)
-
-    def take(self, call: Call, token: VerifiedToken) -> None:
-        """Respond to a watch's request, in place of any handler that is waiting. It goes to its handler if the token proves valid."""
-        if call.on_gone is not None:
-            call.on_gone()
-        task = self._tasks.start(self._respond(call, token))
-
-        def cancel() -> None:
-            task.cancel()
-
-        call.on_gone = cancel
-
-    async def _respond(self, call: Call, token: VerifiedToken) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LOAD_S):
-                await self._erased.loaded.wait()
-        if not self.is_revoked(token):
-            call.on_gone = None
-            _run_handler(call)
-            return
-        if call.plan.parameters.get("after"):
-            await self._erased.wait_removed(token.grant.user, token.issued_at)
-            with suppress(TimeoutError, msgspec.DecodeError):
-                page = await _read_without_waiting(call)
-                if msgspec.json.decode(page, type=_Page).only_removes:
-                    call.reply(200, wire.JSON, page)
-                    return
-        call.fail(ApiError(401, TOKEN_REVOKED, REVOKED_DETAIL, NO))
-
-
-async def _read_without_waiting(watch: Call) -> bytes:
-    """The body of the response, which may be an error. Raises TimeoutError."""
-    plan = watch.plan
-    parameters = {name: value for name, value in plan.parameters.items() if name != "wait"}
-    responded = asyncio.Event()
-    writer = RelayWriter(watch.connection.stats, transport=None, owner=None, on_response=responded.set)
-    call = Call(writer, CallPlan(plan.sender, plan.method, plan.route, plan.name, parameters, plan.timeout_s), b"", keep=True)
-    try:
-        _run_handler(call)
-        async with asyncio.timeout(READ_S):
-            await responded.wait()
-    finally:
-        writer.disconnected = True
-        if call.on_gone is not None:
-            call.on_gone()
-    assert call.output is not None
-    return call.output.partition(b"\r\n\r\n")[2]
 
 
 def conceal(log: Logger, error: ApiError) -> ApiError:
@@ -165,77 +55,6 @@ def conceal(log: Logger, error: ApiError) -> ApiError:
         detail = "a part of the service has been unreachable for several seconds"
         return ApiError(error.status, error.code, detail, error.applied, lasting=True)
     return ApiError(error.status, error.code, "the service could not complete the request", error.applied)
-
-
-def _has_ended(request: Request) -> bool:
-    if isinstance(request, LiveWatch):
-        return request.disconnected or request.is_idle
-    return request.connection.disconnected
-
-
-class _Usage:
-    __slots__ = ("bucket", "calls", "swept_at")
-
-    def __init__(self, requests_per_s: float, now: float) -> None:
-        self.swept_at = now
-        self.calls: set[Request] = set()
-        self.bucket = TokenBucket(requests_per_s, requests_per_s * BURST_S, now)
-
-
-class UserLimits:
-    """Bounds each user's request rate and concurrency at this agent."""
-
-    def __init__(self, requests_per_s: float) -> None:
-        self._requests_per_s = requests_per_s
-        self._users: OrderedDict[str, _Usage] = OrderedDict()
-        self._in_flight: dict[Request, _Usage] = {}
-
-    def admit(self, user: str, call: Request, cost: float, now: float) -> None:
-        """Charge `cost` requests. The bucket may go into debt, so that any allowed request fits. Raises ApiError (429)."""
-        usage = self._users.get(user) or self._users.setdefault(user, _Usage(self._requests_per_s, now))
-        if usage.bucket.level(now) <= 0.0:
-            raise ApiError(429, "rate_limited", f"a user may send {self._requests_per_s:g} requests per second", NO)
-        self.release(call)
-        if len(usage.calls) >= IN_FLIGHT_MAX:
-            self._require_room(usage, call)
-        usage.bucket.take(cost, now)
-        usage.calls.add(call)
-        self._in_flight[call] = usage
-
-    def _require_room(self, usage: _Usage, call: Request) -> None:
-        """A refused watch makes the others' connections show that they are alive, so that its retry finds the dead ones gone."""
-        self._release_abandoned(usage)
-        watches = [other for other in usage.calls if isinstance(other, LiveWatch)]
-        if not isinstance(call, LiveWatch):
-            if len(usage.calls) - len(watches) >= IN_FLIGHT_MAX:
-                raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} requests in flight", NO)
-        elif len(watches) >= IN_FLIGHT_MAX:
-            for watch in watches:
-                watch.probe()
-            raise ApiError(429, "rate_limited", f"a user may have {IN_FLIGHT_MAX} watches in flight", NO)
-
-    def release(self, call: Request) -> None:
-        if (usage := self._in_flight.pop(call, None)) is not None:
-            usage.calls.discard(call)
-
-    def in_flight(self, user: str) -> list[Request]:
-        usage = self._users.get(user)
-        return [] if usage is None else [call for call in usage.calls if not _has_ended(call)]
-
-    def _release_abandoned(self, usage: _Usage) -> None:
-        for call in [call for call in usage.calls if _has_ended(call)]:
-            self.release(call)
-
-    def sweep(self, now: float) -> None:
-        """Look at the next few users that are due, and forget the idle ones."""
-        for _ in range(min(len(self._users), SWEEP_USERS)):
-            if now - next(iter(self._users.values())).swept_at < SWEEP_S:
-                return
-            user, usage = self._users.popitem(last=False)
-            usage.swept_at = now
-            self._release_abandoned(usage)
-            if usage.calls or usage.bucket.level(now) < usage.bucket.burst:
-                self._users[user] = usage
 
 
 def _refuse_unlisted(kind: str, found: Set[str], listed: Set[str]) -> None:

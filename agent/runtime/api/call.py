@@ -170,3 +170,13 @@ class BufferedCall(Call):
 
     def count(self, error: ApiError) -> None:
         """Do nothing: the agent that received the original request counts the error."""
+
+
+def run_handler(call: Call) -> None:
+    """For a call that has waited, and is authorized already."""
+    route = call.plan.route
+    assert route.handler is not None
+    try:
+        route.handler(route.owner, call)
+    except ApiError as error:
+        call.fail(error)

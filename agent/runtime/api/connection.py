@@ -9,7 +9,7 @@ from agent.core.http.errors import BadMessage
 from agent.core.http.head import partial_head_error
 from agent.runtime.api import wire
 from agent.runtime.api.admission import KERNEL_UNSENT_BYTES, BodyAdmission, DeferredRead, UnreadOutput, busy
-from agent.runtime.api.call import Call, ResponseWriter
+from agent.runtime.api.call import Call, ResponseWriter, run_handler
 from agent.runtime.api.errors import ApiError
 from agent.runtime.api.plan import CallPlan, Route
 from agent.runtime.api.stream import Stream
@@ -350,7 +350,7 @@ class ApiConnection(ResponseWriter):
         return True
 
     def _defer(self, call: Call, size: int) -> None:
-        read = DeferredRead(self.api.budget, call.plan.timeout_s, partial(_repeat, call), partial(call.fail, busy()))
+        read = DeferredRead(self.api.budget, call.plan.timeout_s, partial(run_handler, call), partial(call.fail, busy()))
         claim = call.response_claim = read.wait(self._response_use(), size, self.user)
         if self.user:
             call.on_gone = claim.release  # the gateway ends a watch this way when its token expires or is revoked
@@ -507,12 +507,3 @@ class ApiConnection(ResponseWriter):
             self._stream.end()
         elif not self.calls:
             self._close()
-
-
-def _repeat(call: Call) -> None:
-    route = call.plan.route
-    assert route.handler is not None
-    try:
-        route.handler(route.owner, call)
-    except ApiError as error:
-        call.fail(error)

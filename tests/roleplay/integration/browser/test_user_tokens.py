@@ -13,9 +13,9 @@ import httpx
 import jwt
 import pytest
 
-from agent.roleplay.browser.gateway import IN_FLIGHT_MAX
 from agent.roleplay.browser.routes import open_routes
 from agent.roleplay.chat.handlers.personas import FORGET_BATCH
+from agent.runtime.api.user_limits import IN_FLIGHT_MAX
 from pilotfish import AccessDenied, Credentials, InvalidRequest, Sidecar, TooLarge
 from tests.harness.access import STATE, token
 from tests.harness.agent import AgentProcess

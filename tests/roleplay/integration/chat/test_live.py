@@ -15,8 +15,8 @@ from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.uri import parse_uri
 
-from agent.roleplay.browser.gateway import IN_FLIGHT_MAX
 from agent.runtime.api.live import RECONNECTS_PER_S
+from agent.runtime.api.user_limits import IN_FLIGHT_MAX
 from pilotfish import AsyncSidecar, Sidecar
 from tests.harness.agent import AgentProcess
 from tests.harness.documents.live import LiveClient

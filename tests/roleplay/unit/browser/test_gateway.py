@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.roleplay.browser.gateway import BURST_S, IN_FLIGHT_MAX, UserGateway
+from agent.roleplay.browser.gateway import UserGateway
 from agent.roleplay.browser.routes import open_routes
 from agent.roleplay.browser.tokens import issue
 from agent.roleplay.rooms.browser import BrowserListener
@@ -18,6 +18,7 @@ from agent.runtime.api.errors import ApiError
 from agent.runtime.api.live import HEARTBEAT_S
 from agent.runtime.api.router import Router
 from agent.runtime.api.user_grant import UserGrant
+from agent.runtime.api.user_limits import BURST_S, IN_FLIGHT_MAX
 from tests.harness.simulated_loop import SimulatedLoop
 
 SECRET = "s" * 32
