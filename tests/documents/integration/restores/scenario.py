@@ -183,7 +183,7 @@ class Scenario:
     def delete_chat_in_mid_turn(self, name):
         user = self.random.choice(USERS[:-1])
         chat = f"{user}/brief{len(self.model.history)}"
-        started_at = time.time()
+        started_at = time.time() - 1
         self.write(name, user, chat)
         self.request(name, lambda client: client.persona(PERSONA).delete_conversation(chat))
         self.model.record(name, "delete", user, chat, self.model.history[-1].text)
