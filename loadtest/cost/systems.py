@@ -83,35 +83,20 @@ class OneRegion(UserFleet):
         return config
 
 
-def owner_names(count: int) -> list[str]:
-    return [OWNERS[0], *(f"eu-{number}" for number in range(2, count + 1))]
-
-
 class Pilotfish(System):
     """Two client agents and their owners. Every room has participants at both client agents."""
 
-    backup_regions: tuple[str, ...] = ()
-    """Each has one owner, its own PostgreSQL and no users."""
-
-    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build, *, owners: int = 2, history_s: float = 3600.0) -> None:
-        self.databases = {region: stack.enter_context(database_server()) for region in ("eu", *self.backup_regions)}
-        self.database = self.databases["eu"]
-        urls = {region: server.url() for region, server in self.databases.items()}
-        names = *owner_names(owners), *self.backup_regions, "eu-0-client", "eu-1-client"
-        sections: dict[str, Any] = {"documents": {"history": f"{history_s}s"}}
-        fleet_class = UserFleet if self.backup_regions else OneRegion
-        fleet = self.fleet = fleet_class(folder, *names, postgres=urls, relayed=False, **sections)
+    def __init__(self, name: str, stack: AsyncExitStack, folder: Path, build: Build) -> None:
+        self.database = stack.enter_context(database_server())
+        fleet = OneRegion(folder, *OWNERS, "eu-0-client", "eu-1-client", postgres={"eu": self.database.url()}, relayed=False)
         fleet.build = build
         stack.enter_context(fleet)
         clients = fleet.client_names
         pids = {
             "client agents": [fleet.agents[client].pid for client in clients],
-            "owners": [fleet.agents[owner].pid for owner in owner_names(owners)],
+            "owners": [fleet.agents[owner].pid for owner in OWNERS],
             "PostgreSQL": [self.database.process.pid],
         }
-        for region in self.backup_regions:
-            pids[f"{region}'s owner"] = [fleet.agents[region].pid]
-            pids[f"{region}'s PostgreSQL"] = [self.databases[region].process.pid]
         super().__init__(name, pids, [fleet.api(client) for client in clients])
         self._owner = Client(fleet.api(OWNERS[0]))
         self.listeners = [f"{fleet.hosts[client]}:{BROWSER_PORT}" for client in clients]

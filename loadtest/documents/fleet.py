@@ -24,7 +24,7 @@ def versions() -> dict[str, Build]:
     return {RELEASE: Build(folder / ".venv/bin/python", folder), "this checkout": CURRENT}
 
 
-def database_server(**more: str) -> PostgresServer:
+def database_server(**more: Any) -> PostgresServer:
     """A server that has run for a while reuses its WAL files. A new one would stall commits to fill each with zeros."""
     settings = {"fsync": "on", "autovacuum": "on", "wal_level": "replica", "shared_buffers": "256MB", "min_wal_size": "512MB"}
     return PostgresServer(wal_init_zero="off", **settings, **more)

@@ -1,7 +1,7 @@
 """Measure a chat turn in this build, the previous release and a hand-built server. Exits 1 if a system did not do all the work.
 
 Rows of one agent: cost (CPU time at capacity), delay (at 60% of it), users (within a p99 of 100 ms) and overload (at twice the capacity).
-Rows of a whole cell: cell (CPU time), cell-users and disk.
+Rows of a cell with one owner: cell (CPU time) and disk. `loadtest.full_cell` runs a cell with all its owners.
 """
 
 import argparse
@@ -24,7 +24,7 @@ from loadtest.users.builds import THIS_BUILD, add_build_options, chosen_builds
 from tests.across.compat.builds import Build
 
 AGENT_ROWS = ("cost", "delay", "users", "overload")
-CELL_ROWS = ("cell", "cell-users", "disk")
+CELL_ROWS = ("cell", "disk")
 FIRST_RATE = 10.0
 DISK_S = 20.0
 PEER_FACTOR = 3
@@ -61,14 +61,10 @@ async def measure_agents(builds: dict[str, Build], rows: Rows, options: argparse
 
 async def measure_cells(builds: dict[str, Build], rows: Rows, options: argparse.Namespace) -> None:
     async with AsyncExitStack() as stack:
-        cells = [Cell(name, stack, build, owners) for name, build in builds.items() for owners in options.owners]
-        trials = [Trial(cell, options.cell_users) for cell in cells]
+        trials = [Trial(Cell(name, stack, build), options.cell_users) for name, build in builds.items()]
         await asyncio.gather(*(trial.seed() for trial in trials))
         if "cell" in options.rows:
             await rows.cost(dict.fromkeys(trials, options.cell_rate))
-        if "cell-users" in options.rows:
-            for trial in trials:
-                await rows.users(trial, options.cell_rate)
         if "disk" in options.rows:
             for trial in trials:
                 await report_disk_use(trial, options.cell_rate, min(DISK_S, 2 * options.seconds))
@@ -83,18 +79,10 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60, help="the length of a window (default: 60, so that each has an autovacuum)")
     parser.add_argument("--users", type=int, default=180, help="users of an agent (default: %(default)s)")
     parser.add_argument("--cell-users", type=int, default=360, help="users of a cell (default: %(default)s)")
-    parser.add_argument("--owners", type=int, nargs="+", default=[1], help="measure a cell with each of these numbers of owners")
     parser.add_argument("--capacity", type=float, default=0, help="take this many turns a second as every system's capacity")
-    parser.add_argument(
-        "--cell-rate",
-        type=float,
-        default=18,
-        help="turns a second in a cell, at first (default: %(default)s)",
-    )
+    parser.add_argument("--cell-rate", type=float, default=18, help="turns a second in a cell (default: %(default)s)")
     add_build_options(parser)
     options = parser.parse_args()
-    if "cell-users" in options.rows and options.owners != [1]:
-        parser.error("the row cell-users sizes one owner; use --owners with --rows cell")
     builds = chosen_builds(options)
     files_allowed()
     gc.set_threshold(50_000, 1000)  # a long collection would count as delay

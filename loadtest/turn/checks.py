@@ -47,13 +47,8 @@ class Checks:
             await system.take(turn, [])
             self._require(trial, turn.has_subject, f"a new chat of {user.name} does not recall the last reply")
 
-        async def compare(user: User) -> None:
-            page = await system.call("messages", conversation=user.chat_name, limit=1000)
-            stored = [(one["content"], one.get("status")) for one in page["messages"]]
-            is_equal = stored == [(one["content"], None) for one in user.chat]
-            self._require(trial, is_equal, f"after a restart, {user.chat_name} differs from its client's transcript")
-
         await for_each(trial.users[:20], recall, 5)
         await system.restart()
-        await for_each(trial.users, compare, 4)
+        differing = await trial.differing_chats()
+        self._require(trial, not differing, f"after a restart, these chats differ from their clients' transcripts: {differing}")
         trial.report("compared every chat with its transcript after a kill")

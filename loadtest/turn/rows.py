@@ -4,19 +4,17 @@ from math import ceil
 from statistics import median
 
 from loadtest.turn.checks import Checks
-from loadtest.turn.systems import OWNER, OneAgent
+from loadtest.turn.systems import OneAgent
 from loadtest.turn.trial import Trial
 from loadtest.turn.window import Window
 from loadtest.turn.workload import REPLY_S
 from loadtest.users.crowd import TURN_S
 
 PLANNED_LOAD = 0.6
-PLANNED_USERS = 100_000
 P99_MS_MAX = 100
 RATE_STEP = 1.25
 STEPS_MAX = 6
 IDLE_S = 10.0
-OWNERS_PER_CELL = 32
 OVERLOAD_WAIT_S = 1.5
 """Under overload, there are enough users for every turn to wait this long."""
 REFUSE_WHEN_OVERLOADED: dict[str, object] = {"require_storage": True}
@@ -82,8 +80,7 @@ class Rows:
         print(f"| At twice the capacity | {trial.system.name} | {counts} | first token's p99 {p99_ms:.0f} ms |", flush=True)
 
     async def users(self, trial: Trial, rate: float) -> None:
-        """Step the rate up or down until the p99 crosses its limit, and size a fleet for the highest that has held."""
-        idle = await trial.measure_idle(min(IDLE_S, self._seconds))
+        """Step the rate up or down until the p99 crosses its limit, and print the highest that has held."""
         held: Window | None = None
         has_failed = False
         for _ in range(STEPS_MAX):
@@ -99,21 +96,4 @@ class Rows:
             print(f"{title} no rate that was tried |", flush=True)
             return
         self._check(trial, [held])
-        print(f"{title} {'' if has_failed else 'at least '}{_sizing(held, idle)} |", flush=True)
-
-
-def _sizing(window: Window, idle: dict[str, float]) -> str:
-    """Multiply the cost of the turns, and add the idle load once for each cell.
-
-    An owner gets a whole core, and other processes use `PLANNED_LOAD` of theirs.
-    """
-    users = window.rate * TURN_S
-    owners = ceil(PLANNED_USERS / users)
-    cells = ceil(owners / OWNERS_PER_CELL)
-    fleet = {}
-    for kind, cores in window.cores.items():
-        busy_cores = owners * (cores - idle[kind]) + cells * idle[kind]
-        fleet[kind] = owners if kind == OWNER else ceil(busy_cores / PLANNED_LOAD)
-    total = sum(fleet.values())
-    shares = ", ".join(f"{kind} {cores}" for kind, cores in fleet.items())
-    return f"{users:.0f} users per owner, {PLANNED_USERS / total:.0f} per core | {total} cores for {PLANNED_USERS:,} ({shares})"
+        print(f"{title} {'' if has_failed else 'at least '}{held.rate * TURN_S:.0f} users |", flush=True)

@@ -7,7 +7,7 @@ from typing import Any
 
 from agent.core.http.body import encode_chunk
 from loadtest.turn.wire import DONE, HEAD_END, LAST_CHUNK, STREAM_HEAD, RequestReader, completion_request
-from loadtest.turn.workload import PERSONA, PREFILL_S, TOKENS_PER_S, Message, Turn
+from loadtest.turn.workload import PREFILL_S, TOKENS_PER_S, Message, Turn
 
 _EVENT = (
     b'data: {"id":"chatcmpl-1","object":"chat.completion.chunk","created":1,"model":"small",'
@@ -37,7 +37,7 @@ class StreamClient(asyncio.Protocol):
         host, port = address.split(":")
         await asyncio.get_running_loop().create_connection(lambda: self, host, int(port))
         messages = [*earlier, {"role": "user", "content": turn.question}]
-        body = {"seed": turn.number, "model": PERSONA, "user": turn.user.name, "stream": True, "messages": messages}
+        body = {"seed": turn.number, "model": turn.user.persona, "user": turn.user.name, "stream": True, "messages": messages}
         self._transport.write(completion_request(body))
         await self._closed.wait()
         del _clients[turn.number]
@@ -45,6 +45,9 @@ class StreamClient(asyncio.Protocol):
         text = b"".join(re.findall(rb'"content": ?"([^"]*)', stream))
         turn.is_whole = DONE in stream and text.decode() == turn.reply
         turn.is_stored = b"Pilotfish-Stored: true" in head and b"Pilotfish-Stored: false" not in stream
+        if not turn.is_stored:
+            status = head.partition(b"\r")[0].decode()
+            turn.error = f"a completion was not stored ({status})"
         turn.is_refused = head.startswith(b"HTTP/1.1 429") and b"retry-after:" in head.lower()
 
     def connection_made(self, transport: Any) -> None:
@@ -82,6 +85,9 @@ class Model(RequestReader):
 
     def on_request(self, target: str, body: bytes) -> None:
         (seed,) = re.findall(rb'"seed": ?(\d+)', body)
+        if int(seed) not in _clients:  # its client has given up
+            self.transport.close()
+            return
         client = self._client = _clients[int(seed)]
         client.called_at = monotonic()
         client.turn.on_recalled(body.partition(b"<recalled>")[2].partition(b"</recalled>")[0])

@@ -21,18 +21,23 @@ from tests.harness.postgres.server import PostgresServer
 OWNER = "owner"
 """The process that stores the chats."""
 START_S = 90.0
-_NEXT_TRANSACTION = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text"
 
 
-class System(ABC):
+def commits_of(database: PostgresServer) -> int:
+    """Return the number of transactions that have written so far. It blocks."""
+    return int(database.query("SELECT pg_snapshot_xmax(pg_current_snapshot())::text")[0][0])
+
+
+class Service(ABC):
+    """What users need of a system."""
+
     name: str
     api: Client
-    databases: dict[str, PostgresServer]
     has_facts = False
     """Whether it is seeded with lore and memories, which the hand-built server lacks."""
 
-    async def call(self, route: str, body: object = None, **query: object) -> Any:
-        path = f"personas/{PERSONA}/{route}?timeout=60s&{urlencode(query)}"
+    async def call(self, persona: str, route: str, body: object = None, **query: object) -> Any:
+        path = f"personas/{persona}/{route}?timeout=60s&{urlencode(query)}"
         return json.loads(await self.api.call("POST" if body else "GET", path, body))
 
     async def wait_ready(self) -> None:
@@ -40,9 +45,22 @@ class System(ABC):
         async with asyncio.timeout(START_S):
             while True:
                 with suppress(OSError, EOFError, RuntimeError):
-                    await self.call("messages", conversation="nobody/0")
+                    await self.call(PERSONA, "messages", conversation="nobody/0")
                     return
                 await asyncio.sleep(0.2)
+
+    @abstractmethod
+    async def take(self, turn: Turn, earlier: list[Message]) -> None:
+        """Take a turn, in a new chat if there are no earlier messages."""
+
+    async def connect(self, user: User) -> None:  # noqa: B027
+        """Open any connection that a user keeps between turns."""
+
+
+class System(Service):
+    """A service whose processes run on this machine."""
+
+    databases: dict[str, PostgresServer]
 
     @abstractmethod
     async def restart(self) -> None:
@@ -62,16 +80,9 @@ class System(ABC):
 
     def commits(self) -> dict[str, int]:
         """Return the transactions that have written so far, by database. It blocks."""
-        return {name: int(database.query(_NEXT_TRANSACTION)[0][0]) for name, database in self.databases.items()}
+        return {name: commits_of(database) for name, database in self.databases.items()}
 
-    @abstractmethod
-    async def take(self, turn: Turn, earlier: list[Message]) -> None:
-        """Take a turn, in a new chat if there are no earlier messages."""
-
-    async def connect(self, user: User) -> None:  # noqa: B027
-        """Open any connection that a user keeps between turns."""
-
-    async def run_other_load(self, rate: float, seconds: float) -> None:  # noqa: B027
+    async def run_other_load(self, rate: float, seconds: float) -> None:
         """Do whatever else the users of this many turns a second do."""
 
 
@@ -102,9 +113,9 @@ class OneServer(System):
         self._process = self._start()
         await self.wait_ready()
 
-    async def call(self, route: str, body: object = None, **query: object) -> Any:
+    async def call(self, persona: str, route: str, body: object = None, **query: object) -> Any:
         try:
-            return await super().call(route, body, **query)
+            return await super().call(persona, route, body, **query)
         except (OSError, EOFError) as error:
             state = "is running" if self._process.alive() else "has exited"
             error.add_note(f"{self.name} {state}, and its log ends with: {self._process.tail()}")

@@ -1,35 +1,28 @@
-"""Seeds one system with its users, and has them take turns at a given rate."""
+"""Seeds one system with its users, and measures it while they take turns."""
 
 import asyncio
 import gc
-from collections import deque
-from contextlib import suppress
 from math import ceil
-from random import Random
 from time import monotonic
 
+from loadtest.turn.population import Population
 from loadtest.turn.systems import OWNER, System
 from loadtest.turn.window import Window
-from loadtest.turn.workload import COMMON_WORDS, PERSONA, RECALL_BYTES, REPLY_S, RESENT_MESSAGES, Turn, User, exchange, lore
-from loadtest.users.crowd import for_each
+from loadtest.turn.workload import PERSONA, REPLY_S, User
 
 BUSY_SHARE = 0.85
 """A system's capacity is the rate at which its owner uses this much of a core."""
 QUEUEING_MS = 200
-SEARCH_RETRIES = 3
 DRAIN_S = 120.0
 
 
-class Trial:
+class Trial(Population):
     def __init__(self, system: System, users: int) -> None:
+        super().__init__(system, [User(number) for number in range(users)], concurrent=3)
         self.system = system
-        self.users = [User(number) for number in range(users)]
-        self.ended: list[Turn] = []
         self.capacity = 0.0
         self.rate_max = users / (REPLY_S + 0.8)
         """A user takes one turn at a time."""
-        self._free = deque(self.users)
-        self._random = Random(0)
 
     def report(self, text: object) -> None:
         print(f"  {self.system.name}: {text}", flush=True)
@@ -37,59 +30,19 @@ class Trial:
     async def seed(self) -> None:
         began = monotonic()
         await self.system.wait_ready()
-        if self.system.has_facts:
-            await for_each(lore(), lambda text: self.system.call("memories", {"content": text}, lore="true"), 3)
-        await for_each(self.users, self._add, 3)
+        await self.store_lore(PERSONA)
+        await self.store(self.users)
         for database in self.system.databases.values():
             await asyncio.to_thread(database.query, "VACUUM ANALYZE")
         await self.system.restart()  # imported chats would otherwise be cached whole
-        await for_each(self.users, self._begin_visit, 3)
+        await self.begin_visits(self.users)
         self.report(f"{len(self.users)} users seeded in {monotonic() - began:.0f} s")
 
     async def grow_to(self, users: int) -> None:
         newcomers = [User(number) for number in range(len(self.users), users)]
-        await for_each(newcomers, self._add, 3)
+        await self.store(newcomers)
+        await self.begin_visits(newcomers)
         self.users += newcomers
-        self._free += newcomers
-
-    async def _add(self, user: User) -> None:
-        for chat in range(len(user.chats)):
-            await self._import(user, chat)
-        for text in user.memories if self.system.has_facts else ():
-            await self.system.call("memories", {"content": text, "user": user.name})
-        await self._search(user)
-
-    async def _begin_visit(self, user: User) -> None:
-        """Add 1 to 16 turns, so that a short run includes its share of periodic index writes."""
-        await self._search(user)
-        start = len(user.chat)
-        user.chat += user.exchanges(1 + user.random.randrange(16))
-        await self._import(user, len(user.chats) - 1, start)
-        await self._search(user)
-        await self.system.connect(user)
-
-    async def _import(self, user: User, chat: int, start: int = 0) -> None:
-        """Store messages, and mark replies as the endpoint does, so that the first turn is like any other."""
-        authors: dict[str, dict[str, object]] = {
-            "user": {"author": user.name},
-            "assistant": {"author": PERSONA, "metadata": {"generated_by": "small"}},
-        }
-        messages = [
-            {"id": f"m{place}", "time": 1.7e9 + 86400 * chat + place, "content": one["content"], **authors[one["role"]]}
-            for place, one in enumerate(user.chats[chat][start:], start)
-        ]
-        await self.system.call("import", {"messages": messages, "user": user.name}, conversation=f"{user.name}/{chat}")
-
-    async def _search(self, user: User) -> None:
-        query = {"user": user.name, "query": COMMON_WORDS, "bytes": RECALL_BYTES}
-        for _ in range(SEARCH_RETRIES):
-            with suppress(RuntimeError):  # a first search can time out on a busy machine
-                await self.system.call("context", query)
-                return
-        await self.system.call("context", query)
-
-    async def load_indexes(self) -> None:
-        await for_each(self.users, self._search, 3)
 
     async def measure(self, rate: float, seconds: float) -> Window:
         """Measure once the first replies have ended, and then wait for the last ones."""
@@ -124,20 +77,12 @@ class Trial:
         self.report(f"capacity {rate:.1f} turns/s{', limited by --users' if rate == self.rate_max else ''}")
 
     async def _play(self, tasks: asyncio.TaskGroup, rate: float, seconds: float) -> Window:
-        """Begin turns at random times, whether or not earlier ones have ended."""
         before = self.system.cpu_s()
         waited_before = self.system.core_wait_s()
         commits_before = await asyncio.to_thread(self.system.commits)
         ended_before = len(self.ended)
         start = monotonic()
-        turns = []
-        for due in sorted(start + self._random.uniform(0, seconds) for _ in range(ceil(rate * seconds))):
-            await asyncio.sleep(due - monotonic())
-            if self._free:
-                user = self._free.popleft()
-                turns.append(Turn(user, min(due, monotonic()), user.earlier_question()))
-                tasks.create_task(self._take(turns[-1]))
-        await asyncio.sleep(start + seconds - monotonic())
+        turns = await self.begin_turns(tasks, rate, seconds)
         elapsed_s = monotonic() - start
         cores = {kind: (total_s - before[kind]) / elapsed_s for kind, total_s in self.system.cpu_s().items()}
         waits = {kind: max(total_s - waited_before[kind], 0) / elapsed_s for kind, total_s in self.system.core_wait_s().items()}
@@ -145,11 +90,3 @@ class Trial:
         commits = await asyncio.to_thread(self.system.commits)
         commit_rates = {name: (total - commits_before[name]) / elapsed_s for name, total in commits.items()}
         return Window(turns, max(len(turns) + ended, 1) / 2 / elapsed_s, cores, waits, commit_rates)
-
-    async def _take(self, turn: Turn) -> None:
-        user = turn.user
-        await self.system.take(turn, user.chat[-RESENT_MESSAGES:])
-        if turn.is_whole:
-            user.chat += exchange(turn.question, turn.reply)
-        self.ended.append(turn)
-        self._free.append(user)

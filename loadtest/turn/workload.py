@@ -5,6 +5,7 @@ from itertools import accumulate, count
 from math import inf
 from random import Random
 from string import ascii_lowercase
+from typing import NamedTuple
 
 PERSONA = "mira"
 REPLY_TOKENS = 100
@@ -15,7 +16,6 @@ REPLY_S = PREFILL_S + REPLY_TOKENS / TOKENS_PER_S
 RESENT_MESSAGES = 40
 RECALL_BYTES = 8000
 LORE_ENTRIES = 200
-USER_MEMORIES = 20
 STOP_WORDS = re.findall(r"\w+", "the I and to a of you in it that was my for with is on at we she her but so have this had not")
 Message = dict[str, str]
 
@@ -30,18 +30,34 @@ def exchange(question: str, reply: str) -> list[Message]:
     return [{"role": "user", "content": question}, {"role": "assistant", "content": reply}]
 
 
-class User:
-    """Has 200 earlier messages, or 2,000 if it is one in ten. Its turns continue the last chat."""
+class History(NamedTuple):
+    """What users have stored before a run. A user with a long history has ten chats of 200 messages."""
 
-    def __init__(self, number: int) -> None:
+    turns: int
+    """In each of an ordinary user's two chats."""
+    long_every: int
+    memories: int
+
+
+HISTORY = History(turns=50, long_every=10, memories=20)
+
+
+class User:
+    """Its turns continue the last chat."""
+
+    def __init__(self, number: int, history: History = HISTORY, persona: str = PERSONA) -> None:
         self.number = number
         self.name = f"user-{number}"
+        self.persona = persona
         self.random = Random(number)
-        chats, turns = (2, 50) if number % 10 else (10, 100)
+        chats, turns = (2, history.turns) if number % history.long_every else (10, 100)
         self.chats = [self.exchanges(turns) for _ in range(chats)]
         self.chat = self.chats[-1]
         self.chat_name = f"{self.name}/{chats - 1}"
-        self.memories = [self.prose(12) for _ in range(USER_MEMORIES)]
+        self.memories = [self.prose(12) for _ in range(history.memories)]
+        self.recent_start = len(self.chat)
+        """From here on, the stored index lacks the chat's messages. So a short run includes its share of periodic index writes."""
+        self.chat += self.exchanges(1 + self.random.randrange(16))
 
     def prose(self, length: int) -> str:
         """Return words of which half are English stop words. Without those, the index would stem in every language."""
@@ -77,12 +93,15 @@ class Turn:
         self.first_delay_s = inf
         """How long the user waited for the first token, beyond the model's own time."""
         self.later_delays_s: list[float] = []
+        self.frames = 0
+        """How many WebSocket frames have reached its watcher."""
         self.quoted_bytes = 0
         self.has_subject = False
         self.lacks_lore = False
         self.is_whole = False
         self.is_stored = False
         self.is_refused = False
+        self.error = ""
 
     @property
     def tokens(self) -> list[str]:

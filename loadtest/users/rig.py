@@ -61,11 +61,13 @@ class UserFleet(Fleet):
 class DistantRegions(UserFleet):
     """Owners replicate through tunnels that delay the traffic. Gossip, which no request waits for, has no delay."""
 
+    distance_s = DISTANCE_S
+
     def __enter__(self) -> DistantRegions:
         self._tunnels: dict[str, int] = {}
         for name, host in self.hosts.items():
             if not self.is_client(name):
-                self._tunnels[name] = self.enter_context(distant(REPLICATION_PORT, DISTANCE_S, host=host, is_tunnel=True))
+                self._tunnels[name] = self.enter_context(distant(REPLICATION_PORT, self.distance_s, host=host, is_tunnel=True))
         super().__enter__()
         return self
 

@@ -72,8 +72,8 @@ def every_psql():
     return sorted({require_program("psql"), shutil.which("psql", path=os.defpath) or require_program("psql")})
 
 
-def _process_options():
-    return {"cwd": _workspace(), "env": {"PATH": os.defpath, "TZ": "UTC", "OPENSSL_CONF": os.devnull}, **RUN_AS}
+def _process_options(**environ):
+    return {"cwd": _workspace(), "env": {"PATH": os.defpath, "TZ": "UTC", "OPENSSL_CONF": os.devnull, **environ}, **RUN_AS}
 
 
 def _run(program, *arguments):
@@ -95,9 +95,10 @@ class PostgresServer:
     """A server with SCRAM authentication, as a context manager. Keyword arguments are server settings.
 
     `tls` is a (certificate file, key file) pair. `primary` makes this server a streaming replica of another.
+    `copy_of` is the data directory of a stopped server to start from. `environ` adds to the server's environment.
     """
 
-    def __init__(self, *, tls=None, primary=None, **settings):
+    def __init__(self, *, tls=None, primary=None, copy_of=None, environ=None, **settings):
         # A bound socket that never listens reserves the port across restarts.
         self._reservation = socket.socket()
         self._reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -107,8 +108,9 @@ class PostgresServer:
         self.data = Path(tempfile.mkdtemp(dir=_workspace()))
         self.log = self.data.with_suffix(".log")
         self.process = None
+        self.environ = environ or {}
         if primary is None:
-            shutil.copytree(_template(), self.data, dirs_exist_ok=True)
+            shutil.copytree(copy_of or _template(), self.data, dirs_exist_ok=True)
         else:
             _give_to_server(self.data)
             _run("pg_basebackup", "-d", primary.url(), "-D", self.data, "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
@@ -140,7 +142,7 @@ class PostgresServer:
         """Start the server, or restart it with its data and port."""
         command = [server_programs() / "postgres", "-D", self.data, *(f"--{name}={value}" for name, value in self.settings.items())]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_process_options())
+            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **_process_options(**self.environ))
         wait_until(self._is_ready, "PostgreSQL to accept connections")
         return self
 
