@@ -26,7 +26,7 @@ from agent.framework.context import AgentContext
 from agent.framework.feature import Feature, FeatureSet
 from agent.framework.spec import FeatureSpec, StopPhase
 from agent.proxy.addresses import endpoint_specs, listen_addresses, parse_address
-from agent.proxy.downstream.listener import Listener
+from agent.proxy.downstream.listener import BACKLOG, Listener
 from agent.proxy.http.forwarding import SUFFIXES
 from agent.proxy.listener_context import EGRESS, INGRESS, KIND_NAMES, TCP, TRANSPARENT, ListenerContext
 from agent.proxy.mirror import send_for_plugin
@@ -156,7 +156,7 @@ class Agent(AgentContext):
             for address in addresses:
                 place = parse_address(address, 0)
                 assert place is not None, "validated"
-                self.listeners.append(Listener(listener_context, place[0], place[1], listen.reuse_port, listen.backlog))
+                self.listeners.append(Listener(listener_context, place[0], place[1], listen.reuse_port, BACKLOG))
 
     # -- configuration
 

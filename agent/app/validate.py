@@ -138,11 +138,9 @@ def _loops(settings: Settings) -> list[tuple[str, str]]:
 def _sizes(settings: Settings) -> list[tuple[str, str]]:
     http = settings.http
     found = []
-    for field, minimum in (("head_bytes_max", 256), ("target_bytes_max", 64), ("buffer_bytes_max", 1024)):
+    for field, minimum in (("head_bytes_max", 256), ("buffer_bytes_max", 1024)):
         if getattr(http, field) < minimum:
             found.append((f"http.{field}", f"found {getattr(http, field)}, expected at least {minimum}"))
-    if not found and http.target_bytes_max > http.head_bytes_max:
-        found.append(("http.target_bytes_max", f"found {http.target_bytes_max}, expected at most http.head_bytes_max"))
     if not found and http.heads_bytes_max < http.head_bytes_max:
         found.append(("http.heads_bytes_max", f"found {http.heads_bytes_max}, expected at least http.head_bytes_max"))
     return found

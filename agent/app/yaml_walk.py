@@ -17,6 +17,7 @@ import yaml
 
 from agent.app.config_env import expand
 from agent.app.published_secrets import PUBLISHED, REMEDY
+from agent.app.removed_settings import REMOVED_SETTINGS
 from agent.core.units import BOOLEANS, quantity
 from agent.runtime.redaction import redact, redact_config_error
 
@@ -244,6 +245,8 @@ class Walker:
                 continue  # a place for anchors, as in Compose files
             if key in seen:
                 self._add_problem(at, key_node, "the key appears twice")
+            elif key in REMOVED_SETTINGS.get(kind.__name__, ()):
+                self._add_problem(at, key_node, f"this setting is gone; delete it: {REMOVED_SETTINGS[kind.__name__][key]}")
             elif key and key not in hints:
                 near = difflib.get_close_matches(key, list(hints), 1)
                 hint = f"; did you mean {near[0]}?" if near else f", expected one of {', '.join(sorted(hints))}"

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from agent.core.security import PeerTls
-from agent.core.units import Address, Duration, Size
+from agent.core.units import Address, Duration
 
 Port = Annotated[int, Meta(ge=1, le=65535)]
 
@@ -39,16 +39,12 @@ class ClusterWan(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
 
 class ClusterWarm(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Cache warming: the agent fetches its peers' most requested entries before it reports ready."""
+    """Cache warming: the agent fetches its peers' most requested entries, up to 16 MiB, before it reports ready."""
 
     enabled: bool = True
     """If false, the agent starts with an empty cache."""
     timeout: Duration = 3.0
     """Maximum warming time. The agent then reports ready regardless."""
-    peers_timeout: Duration = 1.0
-    """How long to wait for a peer before skipping warming."""
-    size: Size = 16 * 1024 * 1024
-    """Maximum bytes to fetch."""
 
 
 class ClusterPeers(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

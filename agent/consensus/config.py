@@ -20,8 +20,6 @@ class ConsensusTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """How long a voter must be failed before it is replaced, if a replacement is available."""
     settle: Duration = 3.0
     """How long membership must be stable before bootstrapping or changing voters. Also the minimum time between voter changes."""
-    request: Duration = 5.0
-    """Default timeout for commands and reads."""
 
 
 class ConsensusSnapshots(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

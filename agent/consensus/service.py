@@ -47,6 +47,8 @@ SLOW_S: Final = 0.05
 """Log writes slower than this are reported to the core."""
 HAND_OVER_S: Final = 3.0
 """How long shutdown waits for a leadership transfer and, for an in-memory voter, for its removal."""
+REQUEST_TIMEOUT_S: Final = 5.0
+"""For commands and reads that name no timeout."""
 
 
 class ConsensusError(Exception):
@@ -132,7 +134,7 @@ class Consensus(GroupState):
         if self.off:
             self._loop.call_soon(done, "off", None)
             return
-        self.forwarder.submit(command, done, timeout_s or self.config.timing.request, session, request, acked, safe=safe)
+        self.forwarder.submit(command, done, timeout_s or REQUEST_TIMEOUT_S, session, request, acked, safe=safe)
 
     def read(
         self, consistency: Consistency, ready: Callable[[str, int], None], timeout_s: float = 0.0, max_staleness_s: float = inf
@@ -144,7 +146,7 @@ class Consensus(GroupState):
         if self.off or self.client_only:
             self._loop.call_soon(ready, "off", 0)
             return
-        self.reader.read(consistency, ready, timeout_s or self.config.timing.request, max_staleness_s)
+        self.reader.read(consistency, ready, timeout_s or REQUEST_TIMEOUT_S, max_staleness_s)
 
     def query(
         self, question: bytes, consistency: Consistency, answer: Answer, timeout_s: float, max_staleness_s: float = inf, hold_s: float = 0.0

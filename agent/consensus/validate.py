@@ -69,8 +69,8 @@ def _hierarchy_problems(
         if config.role != "client" and binds_overlap(hierarchy.bind, bind):
             errors.append(("bind", f"found {hierarchy.bind}, which is {name}'s; give one of them another port"))
     timing = hierarchy.timing
-    if timing.heartbeat <= 0 or timing.sync <= 0:
-        errors.append(("timing", "found a heartbeat or sync of 0 s, expected more"))
+    if timing.heartbeat <= 0:
+        errors.append(("timing", "found a heartbeat of 0 s, expected more"))
     elif timing.election < HEARTBEATS_MIN * timing.heartbeat:
         expected = f"at least {HEARTBEATS_MIN} heartbeats ({HEARTBEATS_MIN * timing.heartbeat:g} s)"
         errors.append(("timing.election", f"found {timing.election:g} s, expected {expected}"))

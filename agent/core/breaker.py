@@ -14,6 +14,8 @@ SLOTS: Final = 10
 """Number of buckets in the sliding window."""
 SLOW_CONNECT_S: Final = 0.5
 """A connection that fails sooner than this already fails fast, so refusing the call instead would only delay recovery."""
+SLOW_SHARE: Final = 0.5
+"""The share of slow calls that opens the breaker."""
 
 
 class CircuitBreaker:
@@ -110,7 +112,7 @@ class CircuitBreaker:
         calls = sum(self._calls)
         if calls < config.requests_min:
             return False
-        if sum(self._failures) >= config.error_rate * calls or (slow and sum(self._slow) >= config.slow_rate * calls):
+        if sum(self._failures) >= config.error_rate * calls or (slow and sum(self._slow) >= SLOW_SHARE * calls):
             self._open(now)
             return True
         return False

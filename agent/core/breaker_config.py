@@ -22,9 +22,7 @@ class Breaker(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     error_rate: Share = 0.5
     """Fraction of failed calls that opens the breaker."""
     slow_call: Duration = 0.0
-    """Duration above which a call counts as slow. 0 disables the slow-call rule."""
-    slow_rate: Share = 0.5
-    """Fraction of slow calls that opens the breaker."""
+    """Duration above which a call counts as slow. The breaker opens when half of the calls are slow. 0 disables the slow-call rule."""
     open_for: Duration = 5.0
     """How long the breaker stays open before allowing probes."""
     probes: Positive = 3

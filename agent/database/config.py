@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from agent.core.units import Duration, Positive, Share
+from agent.core.units import Duration, Positive
 
 
 class DatabaseTable(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -35,7 +35,7 @@ class DatabaseTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
 
 
 class DatabaseRebalance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Automatic moves away from busy shards."""
+    """Automatic moves away from shards whose load exceeds the mean by more than a quarter."""
 
     apply: bool = False
     """If false, moves are only proposed."""
@@ -43,8 +43,6 @@ class DatabaseRebalance(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     """Minimum time between rounds."""
     buckets_max: Positive = 4
     """Buckets that one round may move."""
-    tolerance: Share = 0.25
-    """How far a shard's load may exceed the mean."""
     rate_min: Positive = 100
     """Statements per second, over all routers, below which nothing moves."""
 

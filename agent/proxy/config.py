@@ -39,8 +39,6 @@ class Listen(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Read-only listener with only health and metrics, for the kubelet and Prometheus."""
     reuse_port: bool = True
     """Set SO_REUSEPORT, so that a new process can start listening before the old one exits."""
-    backlog: Positive = 4096
-    """Connections that the kernel queues until the agent accepts them. `net.core.somaxconn` caps it."""
 
 
 class Egress(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -64,8 +62,6 @@ class AccessLog(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Fraction of requests logged. Failed requests and agent-generated errors are always logged."""
     query: bool = False
     """Show query values in the access log, `why` records and cache listing. By default they are masked, because they often hold tokens."""
-    queue_max: Positive = 10_000
-    """Maximum queued lines. Further lines are dropped and counted."""
 
 
 class Announcement(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -77,8 +73,6 @@ class Announcement(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True
     """IP address and port of this pod, or of this agent's ingress listener."""
     weight: Positive = 1
     """Relative load-balancing weight, at most 1,000."""
-    zone: str = ""
-    """Defaults to ``agent.zone``."""
     tags: dict[str, str] = {}
     """Up to 16 tags, visible to operators and plugins."""
     health: HealthCheck = HealthCheck()

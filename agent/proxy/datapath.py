@@ -17,7 +17,7 @@ from agent.cache.http.store import CacheStore
 from agent.core.breaker import CircuitBreaker
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
-from agent.core.http.head import RequestHead, ResponseHead, parse_request_head
+from agent.core.http.head import HEADER_COUNT_MAX, RequestHead, ResponseHead, parse_request_head, target_limit
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.cache.own_credentials import own_key_suffix
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
@@ -71,6 +71,8 @@ _RETRY_OUTCOME: Final = {
     "reset": outcome.RESET,
     "timeout": outcome.TIMEOUT,
 }
+IDLE_CONNECTIONS_MAX: Final = 4096
+"""Idle connections that are kept for each endpoint after a burst."""
 
 
 class RoutePolicy:
@@ -266,7 +268,7 @@ class DataPath:
         head = self.known_head(raw)
         if head is not None:
             return head
-        head = parse_request_head(raw, self.http.header_count_max, self.http.target_bytes_max)
+        head = parse_request_head(raw, HEADER_COUNT_MAX, target_limit(self.http.head_bytes_max))
         self._unique_heads = head.flags & (REQUEST_ID | TRACEPARENT) != 0
         if not self._unique_heads and len(raw) <= HEAD_BYTES_MAX:
             mark = hash(raw)
@@ -413,12 +415,11 @@ class DataPath:
     def pool_limits(self, cluster: Cluster) -> PoolLimits:
         """Return the service's current pool limits."""
         limits = cluster.service.limits
-        bounds = PoolLimits(limits.connections_max, limits.idle_max, limits.idle_timeout, limits.pending_max)
+        bounds = PoolLimits(limits.connections_max, IDLE_CONNECTIONS_MAX, limits.idle_timeout, limits.pending_max)
         bounds.connect_timeout_s = cluster.service.timeouts.connect
         bounds.age_max_s = limits.connection_age_max
         bounds.dns_ttl_s = cluster.service.dns.refresh
         bounds.head_bytes_max = self.http.head_bytes_max
-        bounds.header_count_max = self.http.header_count_max
         return bounds
 
     def install(self, table: RouteTable, clusters: dict[str, Cluster], shard_uses: dict[str, ShardUse]) -> None:

@@ -132,7 +132,7 @@ class Exchange(Reply):
         self.after_limits: list[Callable[[], None]] | None = None
         """Set while a token limit has yet to admit the request. These run once it has decided."""
         self.next_waiter: ExchangeWaiter | None = None
-        """Notified when this exchange ends or, with `at_head`, when its response starts."""
+        """Notified when this exchange ends."""
         self.other_version: OtherVersion | None = None
         """Set during a rollout, while the request may turn out to belong to the version that the split did not choose."""
         self.counted = False
@@ -355,8 +355,6 @@ class Exchange(Reply):
         elif policy is not None and policy.cluster.sample_response is not None and self.head.method == b"GET":
             self.observer = policy.cluster.sample_response(self, head)
         self.send_response(head)
-        if self.next_waiter is not None and self.next_waiter.at_head:
-            self._notify_waiter()
 
     def _explain_unfilled_miss(self, policy: RoutePolicy, head: ResponseHead) -> None:
         """A HEAD, a range or a released waiter. The rule that would refuse its response is the better reason."""

@@ -63,9 +63,7 @@ class DeadlineHandler(Protocol):
 
 
 class ExchangeWaiter(Protocol):
-    """Notified when an exchange ends or, with `at_head`, when its response starts."""
-
-    at_head: bool
+    """Notified when an exchange ends."""
 
     def released(self) -> None: ...
 

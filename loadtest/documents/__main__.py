@@ -132,7 +132,7 @@ def scale(regions: DocumentRegions, source: Connection, target: Connection) -> I
     sent = partial(regions.agents["eu"].metric, "pilotfish_documents_replication_bytes_total", direction="sent")
     for first, stored in ((0, 10_000), (10_000, 100_000)):
         seconds = timed(partial(source.load, writes(range(first, stored))))
-        target.reconnect()  # the load can outlast api.keep_alive, after which the agent closes an idle connection
+        target.reconnect()  # the load can outlast two minutes, after which the agent closes an idle connection
         target.sync()
         before, cpu = sent(), agents_cpu(regions)
         source.pace(writes(RANDOM.sample(range(stored), 500)), 200)

@@ -13,14 +13,13 @@ from pathlib import Path
 from random import Random
 from typing import Literal, NamedTuple
 
-from agent.cache.objects.core.config import ObjectsConfig
 from agent.cache.objects.core.demand import Demand
+from agent.cache.objects.reading import PROMOTE_AFTER
 from loadtest.harness.data_sets import require
 
 Rule = Literal["fixed", "learned", "everywhere"]
 RULES: tuple[Rule, ...] = ("fixed", "learned", "everywhere")
 WRITE_SHARES = (1.0, 0.1, 0.01)
-PROMOTE_AFTER = ObjectsConfig().promote_after
 
 
 class Departure(NamedTuple):

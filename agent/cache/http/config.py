@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from agent.core.layered import Layered
-from agent.core.units import Count, Duration, Positive, Size
+from agent.core.units import Duration, Positive, Size
 
 CookieName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9!#$%&'+.:@^_`|~-]+\*?$")]
 
@@ -44,12 +44,6 @@ class PrefetchPolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Maximum prefetches per second."""
     bytes: Size = 4 * 1024 * 1024
     """Maximum bytes prefetched per second."""
-    at_once: Count = 8
-    """Maximum concurrent prefetches."""
-    keep: Duration = 30.0
-    """A prefetched response that is not requested within this time counts as wasted."""
-    gap: Duration = 300.0
-    """Idle time after which a visitor starts a new session."""
     model: str = ""
     """Ranker model file (docs/guides/prefetch.md). Its predictions replace those of the Markov chains."""
 
@@ -97,11 +91,7 @@ class CachePolicy(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     """Maximum concurrent cache fills per agent while peers or tiers are down. Further requests wait up to ``wait_timeout``."""
     prefetch: PrefetchPolicy | None = None
     """Prefetching. Disabled if unset."""
-    waiters_max: Count = 1024
-    """Maximum requests waiting on one cache fill. Further requests go directly to the upstream."""
     wait_timeout: Duration = 30.0
     """How long a request waits for another's cache fill before going to the upstream itself."""
-    release_max: Count = 0
-    """When waiting requests cannot share a fill's response, how many of them go to the upstream at a time. 0 releases all at once."""
     tag_headers: tuple[str, ...] = ("Surrogate-Key", "Cache-Tag")
     """Response headers that carry purge tags. ``Cache-Tag`` is comma-separated; others are space-separated."""

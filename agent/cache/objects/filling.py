@@ -34,6 +34,8 @@ TAKEOVERS_MAX: Final = 1
 COPYING_MAX: Final = 1_024
 """Maximum loaded values on their way to L3. Further ones stay in the region."""
 RECENT_FILLS_MAX: Final = 4_096
+WAITERS_MAX: Final = 10_000
+"""Requests that may wait for loads in one agent. Further ones return at once."""
 
 
 class FillRequest(NamedTuple):
@@ -76,7 +78,6 @@ class Filler:
         writer: Writer,
         peek: Callable[[Namespace, bytes, Version | None], ReadResult | None],
         flight: Callable[[Namespace, bytes, Version | None], Awaitable[ReadResult]],
-        waiters_max: int,
     ) -> None:
         self.reader = reader
         self.leases = writer.leases
@@ -86,7 +87,6 @@ class Filler:
         self._flight = flight
         self._writer = writer
         self._copying = TaskSet()
-        self._waiters_max = waiters_max
         self._callers: dict[bytes, _Callers] = {}
         self.waiting = 0
 
@@ -148,7 +148,7 @@ class Filler:
             else:
                 result = await self._held_copy(namespace, key, request)
             passed_s = self.loop.time() - began
-            if request.accepts(result) or is_released or passed_s >= request.wait_s or self.waiting >= self._waiters_max:
+            if request.accepts(result) or is_released or passed_s >= request.wait_s or self.waiting >= WAITERS_MAX:
                 if mine:
                     self._free(namespace, key, token)
                 self.stats.waits_over += waited and not is_released

@@ -40,6 +40,9 @@ IN_FLIGHT_MAX: Final = 16
 TICK_S: Final = 0.25
 PULL_WITHIN_S: Final = 0.5
 """Each agent fetches a newly hot key after a random delay of up to this."""
+HOT_KEYS_MAX: Final = 64
+RENEW_S: Final = 2.0
+"""The refresh interval, before jitter, of hot objects that no tier sends invalidations for."""
 
 
 class HotObjects:
@@ -52,7 +55,7 @@ class HotObjects:
         self.config = config
         self.fleet: list[FleetKey] = []
         """The merged reports of all agents including this one, hottest first."""
-        self.set = HotSet(config.rate, config.keys)
+        self.set = HotSet(config.rate, HOT_KEYS_MAX)
         self._share = share
         self._copy_selector = share()
         """Selects the copy of each key that this agent uses."""
@@ -125,7 +128,7 @@ class HotObjects:
             if at <= now:
                 if len(self._tasks) >= IN_FLIGHT_MAX:
                     break
-                self._due[name] = now + self.config.renew * (0.75 + 0.5 * self._share())
+                self._due[name] = now + RENEW_S * (0.75 + 0.5 * self._share())
                 self._refresh_if_needed(name, now)
 
     def _refresh_if_needed(self, name: bytes, now: float) -> None:
@@ -137,7 +140,7 @@ class HotObjects:
         warrants = self.service.warrants
         if item is not None and namespace.guarded and item.seal is not None and warrants is not None and warrants.trusts(item.seal):
             return  # client tracking keeps it current
-        if item is not None and now - item.request_started_at < self.config.renew / 2:
+        if item is not None and now - item.request_started_at < RENEW_S / 2:
             return
         self._tasks.start(self._renew(namespace, key, item is None))
 
@@ -157,13 +160,13 @@ class HotObjects:
         if copy != key and result.found and result.item is not None and result.item.layer == tiers[0].name:
             data = records.encode(result.item.record)
             with contextlib.suppress(TierError):  # a missing copy only costs one more read of the original
-                await tiers[0].put(Key(namespace.name, copy), data, max(round(self.config.renew * 1000), 1))
+                await tiers[0].put(Key(namespace.name, copy), data, max(round(RENEW_S * 1000), 1))
 
     async def _from_copy(self, namespace: Namespace, key: bytes, copy: bytes, tier: Tier) -> bool:
         """Try to load the object from a replica key. The copy may be one refresh interval old, and is dated accordingly."""
         store, reader = self.service.store, self.service.reader
         doubts = store.doubts
-        asked_at = self._clock() - self.config.renew
+        asked_at = self._clock() - RENEW_S
         try:
             await reader.purges.prepare(namespace, tier)
             data = await tier.get(Key(namespace.name, copy))

@@ -15,6 +15,7 @@ from agent.cache.objects.core.invalidation import Invalidation
 from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.store import Namespace
 from agent.cache.objects.interfaces import Refused
+from agent.cache.objects.reading import PROMOTE_AFTER
 from agent.cache.objects.region_stream import Redis
 from agent.cache.objects.service import ObjectService
 from agent.cache.redis.interfaces import Key, TierError
@@ -63,7 +64,7 @@ class Placement:
             known = Demand.decode(await self._l2.call(key, ("GET", key), write=False))
             demand = (known or Demand()).after_miss()
             await self._l2.call(key, ("SET", key, demand.encode(), "PX", lifetime_ms), write=True)
-            if not is_copied and demand.reads >= reader.promote_after:
+            if not is_copied and demand.reads >= PROMOTE_AFTER:
                 reader.promote(namespace, name, record)
 
     async def _fetch_if_wanted(self, message: Invalidation) -> None:

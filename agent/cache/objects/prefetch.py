@@ -21,6 +21,13 @@ from agent.runtime.task_set import TaskSet
 SAMPLE: Final = 16
 NOT_FOUND_COST_MS: Final = 0.001
 """The miss cost of an object found in no tier. It lowers the value of key kinds that are often absent."""
+MIB_PRICE_MS: Final = 10.0
+"""The time that a prefetch must save for each MiB, besides `fetch_price`."""
+FETCHES_PER_S: Final = 500.0
+BYTES_PER_S: Final = 16.0 * 1024 * 1024
+IN_FLIGHT_MAX: Final = 32
+KEEP_S: Final = 30.0
+"""A prefetched object that is not read within this time counts as wasted. A subject's history resets after being idle for as long."""
 
 
 class ObjectPrefetcher:
@@ -31,11 +38,11 @@ class ObjectPrefetcher:
         self.config = config
         self.planner = Planner(
             self._is_cached,
-            Price(config.fetch_price * 1000.0, config.mib_price * 1000.0),
-            Budget(config.fetches, float(config.bytes), config.at_once),
+            Price(config.fetch_price * 1000.0, MIB_PRICE_MS),
+            Budget(FETCHES_PER_S, BYTES_PER_S, IN_FLIGHT_MAX),
             random_below,
-            keep_s=config.keep,
-            gap_s=config.keep,
+            keep_s=KEEP_S,
+            gap_s=KEEP_S,
             named=True,
             likely_least=config.likely,
         )

@@ -23,6 +23,8 @@ from agent.runtime.task_set import TaskSet
 SKETCH_WIDTH: Final = 8_192
 """Width of the sketch that counts L3 reads. Counts are halved after ten times this many."""
 PROMOTING_MAX: Final = 256
+PROMOTE_AFTER: Final = 2
+"""Recent L3 reads after which an object is copied to the region's L2."""
 
 
 class Lease:
@@ -64,7 +66,6 @@ class Reader:
         tiers: Callable[[Namespace], Sequence[Tier]],
         region: str,
         wall_s: Callable[[], float],
-        promote_after: int,
         purges: Purges,
     ) -> None:
         self.store = store
@@ -79,7 +80,6 @@ class Reader:
         self.on_l3_read: Callable[[Namespace, Key, Record, bool], None] | None = None
         """Gets each L3 hit that this region's L2 may hold, and whether it is already being copied there."""
         self.purges = purges
-        self.promote_after = promote_after
         self.loop = asyncio.get_running_loop()
         self._region = region
         self._wall_s = wall_s
@@ -342,7 +342,7 @@ class Reader:
         if lease is not None and lease.held:
             is_copied = self._copy(namespace, name, record, lease.token)
         else:
-            is_copied = self._l3_reads.estimate(hash(name)) >= self.promote_after and self.promote(namespace, name, record)
+            is_copied = self._l3_reads.estimate(hash(name)) >= PROMOTE_AFTER and self.promote(namespace, name, record)
         if self.on_l3_read is not None and allows_copy(record.affinity, self._region) and self._tier(namespace, L2) is not None:
             self.on_l3_read(namespace, name, record, is_copied)
 
@@ -369,7 +369,7 @@ class Reader:
     def demoted(self, item: Item) -> None:
         """Copy an object evicted from L1 to L2 if it came from L3 and was read often."""
         self.on_dropped(item)
-        if item.layer == L3 and item.hits >= self.promote_after and not item.record.absent and self._wall_s() < item.fresh_until:
+        if item.layer == L3 and item.hits >= PROMOTE_AFTER and not item.record.absent and self._wall_s() < item.fresh_until:
             if self._copy(item.namespace, Key(item.namespace.name, item.key), item.record, 0):
                 self.stats.demoted += 1
 

@@ -36,6 +36,8 @@ UNNAMED_REGIONS: Final = ("", "local")
 _RENEW: Final = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) else return 0 end"
 _ADD_WHEN_FULL: Final = "redis.call('DEL', KEYS[2]) return redis.call('XADD', KEYS[1], unpack(ARGV))"
 """A full server accepts the rest of a script once it has run a write that needs no memory. The stream's length is bounded."""
+STREAM_ENTRIES: Final = 100_000
+"""Approximate length of the stream. A region that falls further behind removes all cross-region objects from its L2."""
 
 
 class Redis(Protocol):

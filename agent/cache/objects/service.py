@@ -54,6 +54,11 @@ OTHER: Final = "other"
 """The metric label of unconfigured namespaces."""
 SWEEP_S: Final = 0.1
 SWEEP_BUDGET: Final = 100
+UNCONFIGURED_NAMESPACES_MAX: Final = 256
+FILL_LEASE_S: Final = 10.0
+"""The default duration of a fill lease. When it expires, another caller loads the object."""
+FILL_WAIT_S: Final = 5.0
+"""The default time to wait for another caller's load."""
 
 
 class ObjectService:
@@ -101,9 +106,9 @@ class ObjectService:
             )
             for tier in tiers
         }
-        self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, config.promote_after, self.purges)
+        self.reader = Reader(self.store, self.stats, codec, self.tiers, region, wall_s, self.purges)
         self.writer = Writer(self.store, self.stats, codec, self.stores, self.queues, self.leases, region, origin, wall_s)
-        self.filler = Filler(self.reader, self.writer, self._peek, self.flight, config.waiters_max)
+        self.filler = Filler(self.reader, self.writer, self._peek, self.flight)
         self.writer.on_stored = self.filler.on_stored
         self.conditional_puts = ConditionalPuts(self.writer, region, wall_s)
         self._linearizable = LinearizableReads(self.store, self.flight, wall_s)
@@ -139,8 +144,8 @@ class ObjectService:
             return self.store.namespaces.get(name) or self._create_qualified(name, plain)
         if self.config.strict:
             raise Refused("unknown_namespace", f"{name!r} is not among objects.namespaces, and objects.strict is set")
-        if self._unnamed >= self.config.namespaces_max:
-            raise Refused("full", f"{self._unnamed} namespaces that are not configured are in use: objects.namespaces_max")
+        if self._unnamed >= UNCONFIGURED_NAMESPACES_MAX:
+            raise Refused("full", f"{self._unnamed} namespaces that are not configured are in use: add some to objects.namespaces")
         self._unnamed += 1
         return self._create(name, self.config.default, OTHER)
 
@@ -301,8 +306,8 @@ class ObjectService:
         seen: Version | None = None,
     ) -> ReadResult:
         """See `Filler.get_or_lease`. Durations are seconds, or None for the configured default."""
-        lease_s = self.config.fill_lease if lease_s is None else lease_s
-        wait_s = self.config.fill_wait if wait_s is None else wait_s
+        lease_s = FILL_LEASE_S if lease_s is None else lease_s
+        wait_s = FILL_WAIT_S if wait_s is None else wait_s
         result = await self.filler.get_or_lease(namespace, key, FillRequest(lease_s, wait_s, refresh, fresh, seen))
         if result.record is not None and self.version_oracle is not None and namespace.policy.coherence == "linearizable":
             current = await self._linearizable.read(namespace, key, self.version_oracle)
@@ -471,7 +476,7 @@ class ObjectService:
             self.leases.sweep(self.loop.time())
 
     def _poll(self) -> None:
-        self._polling = self.loop.call_later(until_tick(self.loop.time(), self.config.coherence.beat), self._poll)
+        self._polling = self.loop.call_later(until_tick(self.loop.time(), self.config.coherence.beat_s), self._poll)
         self.purges.poll()
 
     async def drain(self, timeout_s: float) -> int:

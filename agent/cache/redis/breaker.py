@@ -7,7 +7,6 @@ a probe ends the open state, and the backoff grows if it reopens soon.
 from collections.abc import Callable
 from typing import Final
 
-from agent.cache.redis.config import TierBreaker
 from agent.cache.redis.interfaces import Reason
 from agent.core.backoff import exponential_delay_s
 
@@ -21,13 +20,22 @@ SLOT_S: Final = 0.1
 SPAN_S: Final = 0.65
 """Two consecutive failures that span this long open the breaker. Must be at most 2/3 s, or a third could end after one second."""
 LEVEL_MAX: Final = 20
+FAILURES_MAX: Final = 3
+"""Consecutive failures of non-overlapping calls that open the breaker."""
+FAILED_SHARE: Final = 0.5
+"""The share of failed calls in the last second that opens the breaker, given at least CALLS_MIN calls."""
+CALLS_MIN: Final = 20
+BACKOFF_S: Final = 0.25
+"""The delay before the first probe. It doubles after each failed probe, and is jittered so that agents do not reconnect together."""
+BACKOFF_S_MAX: Final = 5.0
+TRIALS: Final = 3
+"""After a successful probe: the concurrent calls allowed, and the successes that close the breaker."""
 
 
 class Breaker:
     """The breaker for one node's reads or writes. `random` returns a number in [0, 1)."""
 
-    def __init__(self, config: TierBreaker, random: Callable[[], float]) -> None:
-        self.config = config
+    def __init__(self, random: Callable[[], float]) -> None:
         self.state = CLOSED
         self.why: Reason | None = None
         """The reason it opened, or None while closed."""
@@ -52,7 +60,7 @@ class Breaker:
         """Return a ticket to pass back with the call's result, or 0 if the call is rejected."""
         if self.state == CLOSED:
             return self._epoch
-        if self.state == OPEN or self._trials_out >= self.config.trials:
+        if self.state == OPEN or self._trials_out >= TRIALS:
             return 0
         self._trials_out += 1
         return self._epoch
@@ -82,7 +90,7 @@ class Breaker:
         slot = self._slot(now)
         self._calls[slot] += 1
         self._failures[slot] += 1
-        if self._in_a_row >= self.config.failures or self._spans(now) or self._share_reached():
+        if self._in_a_row >= FAILURES_MAX or self._spans(now) or self._share_reached():
             self._open(now, reason)
             return True
         return False
@@ -136,7 +144,7 @@ class Breaker:
         return self._close_if_good(now)
 
     def _close_if_good(self, now: float) -> bool:
-        if self._trials_good < self.config.trials:
+        if self._trials_good < TRIALS:
             return False
         self.state = CLOSED
         self.why = None
@@ -150,9 +158,9 @@ class Breaker:
     def _open(self, now: float, reason: Reason) -> None:
         if self.state == CLOSED:
             self.opened += 1
-            if now - self._closed_at >= self.config.backoff_max:
+            if now - self._closed_at >= BACKOFF_S_MAX:
                 self._level = 0
-        pause = exponential_delay_s(self.config.backoff, self.config.backoff_max, self._level)
+        pause = exponential_delay_s(BACKOFF_S, BACKOFF_S_MAX, self._level)
         self._level = min(self._level + 1, LEVEL_MAX)
         self.state = OPEN
         self.why = reason
@@ -164,7 +172,7 @@ class Breaker:
 
     def _share_reached(self) -> bool:
         calls = sum(self._calls)
-        return calls >= self.config.calls_min and sum(self._failures) >= self.config.share * calls
+        return calls >= CALLS_MIN and sum(self._failures) >= FAILED_SHARE * calls
 
     def _slot(self, now: float) -> int:
         """Expire old window slots and return the current one."""

@@ -34,6 +34,8 @@ Call = tuple[bytes, tuple[Argument, ...]]
 """A key and the command."""
 AT_ONCE_MAX: Final = 256
 """Larger batches are split, so that other callers' commands can be interleaved."""
+IN_FLIGHT_MAX: Final = 1024
+"""Concurrent calls to one tier. Further ones fail at once with `busy`."""
 
 
 class Denials:
@@ -109,7 +111,7 @@ class Client:
         """Increment `in_flight`, which the caller must decrement. Raises TierError: closed, busy."""
         if self._closed:
             raise TierError("closed")
-        if self.in_flight >= self.config.in_flight_max:
+        if self.in_flight >= IN_FLIGHT_MAX:
             raise TierError("busy", f"{self.in_flight} calls are in flight")
         self.in_flight += 1
 

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from agent.core.units import Address, Count, Duration, Positive, Share
+from agent.core.units import Address, Count, Duration
 
 
 class TierTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -18,25 +18,6 @@ class TierTls(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """PEM file with the private key."""
     server_name: str = ""
     """Name expected in server certificates. Defaults to the host being connected to."""
-
-
-class TierBreaker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Circuit breaker per Redis node. Reads and writes have separate breakers, so a full or read-only node still serves reads."""
-
-    failures: Positive = 3
-    """Consecutive failures of non-overlapping calls that open the breaker. Two are enough if they span 0.65 s. A connection failure opens
-    it immediately."""
-    share: Share = 0.5
-    """Fraction of failed calls in the last second that opens the breaker."""
-    calls_min: Positive = 20
-    """Minimum calls in the last second for ``share`` to apply."""
-    backoff: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 0.25
-    """Delay before the first probe, doubled after each failed probe. Each delay is jittered to 50-100 % so that agents do not reconnect
-    together."""
-    backoff_max: Duration = 5.0
-    """Maximum delay between probes."""
-    trials: Positive = 3
-    """After a successful probe: the concurrent calls allowed, and the successes needed to close the breaker."""
 
 
 class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -71,13 +52,8 @@ class TierConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     the breaker may take more than a second to open."""
     connect_timeout: Duration = 0.5
     """Connection timeout, including TLS and authentication; in ``l3`` the default is 3 s."""
-    connections_max: Positive = 2
-    """Maximum connections per node. Calls are pipelined over them."""
-    in_flight_max: Positive = 1024
-    """Maximum concurrent calls to the tier. Further calls fail immediately with ``busy``."""
     refresh: Annotated[float, Meta(gt=0, extra={"unit": "duration"})] = 10.0
     """Topology refresh interval for Sentinel and Redis Cluster. Signs of a change trigger an immediate refresh."""
-    breaker: TierBreaker = TierBreaker()
 
 
 class TierRebalance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

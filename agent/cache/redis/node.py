@@ -48,6 +48,8 @@ SCAN_COUNT: Final = 500
 STEP_TIMEOUT_S: Final = 1.0
 START: Final = b"0"
 """The cursor before the first step, and after the last."""
+CONNECTIONS_MAX: Final = 2
+"""Connections to one node. Calls are pipelined over them."""
 
 
 class NodeSweep:
@@ -172,8 +174,8 @@ class Node:
         self.host = host
         self.port = port
         self.name = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self.reads = Breaker(config.breaker, random)
-        self.writes = Breaker(config.breaker, random)
+        self.reads = Breaker(random)
+        self.writes = Breaker(random)
         self.connections: list[Connection] = []
         self.probe_key: Callable[[], bytes | None] = lambda: None
         """A key of a slot that this node serves."""
@@ -202,7 +204,7 @@ class Node:
         if not connections:
             return None
         connection = connections[0] if len(connections) == 1 else min(connections, key=_load)
-        if connection.in_flight >= BUSY_CONNECTION and len(connections) < self.config.connections_max and self._more is None:
+        if connection.in_flight >= BUSY_CONNECTION and len(connections) < CONNECTIONS_MAX and self._more is None:
             self._more = self._loop.create_task(self._connect_more())
         return connection
 

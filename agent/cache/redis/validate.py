@@ -9,7 +9,6 @@ PREFIX_BYTES_MAX: Final = 64
 """The prefix is part of every key."""
 NODES_MAX: Final = 64
 TIMEOUT_S: Final = (0.001, 10.0)
-BACKOFF_S_MAX: Final = 300.0
 
 
 def problems(config: TiersConfig) -> list[tuple[str, str]]:
@@ -53,12 +52,6 @@ def _tier(config: TierConfig) -> list[tuple[str, str]]:
     if config.tls is not None and bool(config.tls.certificate) != bool(config.tls.key):
         missing = "key" if config.tls.certificate else "certificate"
         found.append((f"tls.{missing}", "is missing: certificate and key must be set together"))
-    breaker = config.breaker
-    if not breaker.backoff <= breaker.backoff_max <= BACKOFF_S_MAX:
-        text = f"found {breaker.backoff_max:g} s, expected breaker.backoff ({breaker.backoff:g} s) to {BACKOFF_S_MAX:g} s"
-        found.append(("breaker.backoff_max", text))
-    if breaker.share == 0:
-        found.append(("breaker.share", "found 0, expected more: it would open at every call"))
     return found
 
 

@@ -13,9 +13,6 @@ class HierarchyTiming(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     election: Duration = 2.0
     """Election timeout, randomized between one and two times this value. Must be at least 5 heartbeats, and well above the inter-region
     round trip plus two regional disk writes."""
-    sync: Duration = 0.5
-    """Interval between no-op commands that confirm the freshness of a region's copy of the global state. Ten times longer while there are
-    no bounded-staleness reads."""
 
 
 class HierarchyConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

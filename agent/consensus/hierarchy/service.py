@@ -32,6 +32,7 @@ from agent.consensus.raft import wire as raft_wire
 from agent.consensus.remote_reads import Answer, RemoteReader
 from agent.consensus.replica.io import Changed, Receive
 from agent.consensus.replica.log import Members
+from agent.consensus.service import REQUEST_TIMEOUT_S
 from agent.core.host_port import Place, join_address
 from agent.runtime.peers.wire import Frame
 
@@ -48,8 +49,10 @@ majority of regions is down.
 """
 IDLE_POLL_S: Final = 2.0
 """Status polling interval for agents with no replica and no commands in flight."""
+SYNC_HEARTBEATS: Final = 2
+"""Heartbeats between the no-op commands that confirm the freshness of a region's copy."""
 IDLE_SYNCS: Final = 10.0
-"""Multiplies `timing.sync` while there are no bounded-staleness reads."""
+"""Multiplies the time between syncs while there are no bounded-staleness reads."""
 HAND_OVER_S: Final = 2.0
 """How long shutdown waits for a global leadership transfer."""
 
@@ -145,14 +148,14 @@ class Hierarchy(GlobalState):
         elif self.is_alone or self.without_s() > WITHOUT_ELECTIONS * self.config.timing.election:
             self._loop.call_soon(done, "not_leader", None)
         else:
-            self.forwarder.submit(command, done, timeout_s or self.consensus.config.timing.request, session, request, acked, safe=safe)
+            self.forwarder.submit(command, done, timeout_s or REQUEST_TIMEOUT_S, session, request, acked, safe=safe)
 
     def read(self, consistency: str, ready: Callable[[str, int], None], timeout_s: float = 0.0, max_staleness_s: float = inf) -> None:
         """Like `Consensus.read`, for the region's copy of the global state."""
         if self.consensus.off or self.client_only:
             self._loop.call_soon(ready, "off", 0)
             return
-        self.reader.read(consistency, ready, timeout_s or self.consensus.config.timing.request, max_staleness_s)
+        self.reader.read(consistency, ready, timeout_s or REQUEST_TIMEOUT_S, max_staleness_s)
 
     def query(
         self, question: bytes, consistency: Consistency, answer: Answer, timeout_s: float, max_staleness_s: float = inf, hold_s: float = 0.0
@@ -290,7 +293,7 @@ class Hierarchy(GlobalState):
         """As representative, commit periodic marks to bound the regional copy's staleness."""
         now = time.monotonic()
         wanted = now < max(self._wanted_until, self.reader.wanted_until)
-        pause_s = self.config.timing.sync * (1.0 if wanted else IDLE_SYNCS)
+        pause_s = SYNC_HEARTBEATS * self.config.timing.heartbeat * (1.0 if wanted else IDLE_SYNCS)
         if self.replica is None or self._marking or now - self._marked_at < pause_s - POLL_S / 2:
             return
         self._marking, self._marked_at = True, now

@@ -89,7 +89,7 @@ class StateContext:
         self.reads = Reads(service, self.remote_reads)
         self.writes = Writes(service, self.stats)
         self.owners = LeaseOwners(service)
-        self.local_hub = WatchHub(service, self.config, self.stats)
+        self.local_hub = WatchHub(service, self.stats)
         self.hub: Hub = RemoteWatchHub(self.remote_reads, self.stats) if service.client_only else self.local_hub
         self.topics = Topics()
         self.waits = Waits(service, self.topics, self.remote_reads)

@@ -18,7 +18,6 @@ from agent.consensus.state.queries import KeyChange, Update
 from agent.consensus.state.remote_reads import RemoteReads, Subscription
 from agent.consensus.state.service import Service
 from agent.consensus.state.stats import StateStats
-from agent.runtime.api.config import ApiConfig
 from agent.runtime.byte_budget import SMALL_RESPONSE_BYTES, Claim, Use, shared_budget
 
 BATCH_MAX: Final = 1_024
@@ -27,6 +26,8 @@ PROGRESS_PER_HISTORY: Final = 4
 """Progress reports while the history is replaced once."""
 PROGRESS_BYTES_MIN: Final = 65_536
 """Spares a young history, which is small but has dropped nothing, from a report for every write."""
+WATCH_BUFFER_BYTES: Final = 65_536
+"""Unread bytes that one watcher may hold, plus one event. At the limit, delivery pauses."""
 
 
 def value_bytes(events: Sequence[Event]) -> int:
@@ -124,8 +125,7 @@ class Hub(Protocol):
 class WatchHub:
     """The hub of an agent with a replica."""
 
-    def __init__(self, service: Service, config: ApiConfig, stats: StateStats) -> None:
-        self.config = config
+    def __init__(self, service: Service, stats: StateStats) -> None:
         self.stats = stats
         self.loop = asyncio.get_running_loop()
         self._service = service
@@ -176,7 +176,7 @@ class WatchHub:
             if not events:
                 break
             matching = [event for event in events if watch.covers(event.key)]
-            batch = matching[: page(matching, BATCH_MAX, self.config.watch_buffer, watch.values)]
+            batch = matching[: page(matching, BATCH_MAX, WATCH_BUFFER_BYTES, watch.values)]
             if not self._has_room(watch, batch):
                 return
             truncated = len(batch) < len(matching)

@@ -18,7 +18,7 @@ from agent.consensus.state.queries import LATEST, ReadResponse
 from agent.consensus.state.reads import relay_response
 from agent.consensus.state.responses import Election, ErrorDetails, Events
 from agent.consensus.state.waits import Wait
-from agent.consensus.state.watch_hub import Watch, page
+from agent.consensus.state.watch_hub import WATCH_BUFFER_BYTES, Watch, page
 from agent.consensus.state.websocket import WatchSocket
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
@@ -68,7 +68,7 @@ class EventStream:
 
     def begin(self, transport: Any) -> None:
         self.transport = transport
-        transport.set_write_buffer_limits(high=self.api.config.watch_buffer)
+        transport.set_write_buffer_limits(high=WATCH_BUFFER_BYTES)
         transport.write(
             b"HTTP/1.1 200 OK\r\nDate: %b\r\nContent-Type: text/event-stream\r\nCache-Control: no-store\r\n"
             b"Connection: close\r\n\r\nretry: %d\n\n" % (date(), RETRY_MS)

@@ -10,7 +10,7 @@ from agent.consensus.state.context import INTERRUPTED, StateContext
 from agent.consensus.state.encoding import event_json
 from agent.consensus.state.kv import counted
 from agent.consensus.state.txn import range_of
-from agent.consensus.state.watch_hub import Watch
+from agent.consensus.state.watch_hub import WATCH_BUFFER_BYTES, Watch
 from agent.runtime.api.bodies import bytes_field
 from agent.runtime.api.call import Call
 from agent.runtime.api.errors import ApiError, bad
@@ -45,7 +45,7 @@ class WatchSocket(WebSocket):
     # -- Stream
 
     def begin(self, transport: Any) -> None:
-        transport.set_write_buffer_limits(high=self.api.config.watch_buffer)
+        transport.set_write_buffer_limits(high=WATCH_BUFFER_BYTES)
         super().begin(transport)
         self._schedule_heartbeat()
         self.api.outages.add(self._on_outage)

@@ -20,6 +20,8 @@ UNTIL_CLOSE: Final = 3
 _AUTHORITY: Final = re.compile(rb"(?:[0-9A-Za-z._~!$&'()*+,;=%-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?")
 AUTHORITY_BYTES_MAX: Final = 512
 """DNS names have at most 253 bytes. The limit bounds the many memo keys that contain an authority."""
+HEADER_COUNT_MAX: Final = 128
+TARGET_BYTES_MAX: Final = 16_384
 LENGTH_DIGITS_MAX: Final = 18
 _ZERO: Final = 48
 
@@ -234,7 +236,12 @@ def _parse_field(line: bytes, position: int, predictors: list[LinePredictor]) ->
     return predictors[position].parse(line)
 
 
-def parse_request_head(raw: bytes, header_count_max: int = 128, target_bytes_max: int = 16_384) -> RequestHead:
+def target_limit(head_bytes_max: int) -> int:
+    """The longest request target. It grows with the limit for heads, so that an operator can allow longer URLs."""
+    return max(TARGET_BYTES_MAX, head_bytes_max // 2)
+
+
+def parse_request_head(raw: bytes, header_count_max: int = HEADER_COUNT_MAX, target_bytes_max: int = TARGET_BYTES_MAX) -> RequestHead:
     """Parse a request head, including its final empty line. Raises `BadMessage` with the response status."""
     lines = raw[:-4].split(b"\r\n")
     first = read_request_line(lines[0], target_bytes_max)
@@ -374,7 +381,7 @@ _responses: Final[dict[bytes, ResponseHead]] = {}
 _responses_seen: Final[set[int]] = set()
 
 
-def response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> ResponseHead:
+def response_head(raw: bytes, method: bytes, header_count_max: int = HEADER_COUNT_MAX) -> ResponseHead:
     """A memoizing wrapper of `parse_response_head`: a busy upstream repeats its heads until Date changes.
 
     The result may be shared and must not be modified. Raises `BadMessage`.
@@ -399,7 +406,7 @@ def response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> Res
     return head
 
 
-def parse_response_head(raw: bytes, method: bytes, header_count_max: int = 128) -> ResponseHead:
+def parse_response_head(raw: bytes, method: bytes, header_count_max: int = HEADER_COUNT_MAX) -> ResponseHead:
     """Parse the head of a response to `method`, including its final empty line.
 
     Raises `BadMessage`, whose status is ignored: the client gets 502.

@@ -18,6 +18,8 @@ _RATE_MAX: Final = 1e9
 _HOT_KEY_SHARE: Final = 0.05
 _HOT_KEY_RATE: Final = 5.0
 """Lower rates are within the noise of the routers' sampling."""
+LOAD_TOLERANCE: Final = 0.25
+"""How far a shard's load may exceed the mean before buckets move."""
 
 
 def read_status(cluster: Cluster) -> DatabaseStatus:
@@ -101,5 +103,5 @@ def _propose_moves(cluster: Cluster, loads: list[float]) -> tuple[Move, ...]:
     if sum(loads) < policy.rate_min:
         return ()
     active = [name for name, shard in cluster.map.shards.items() if not shard.draining]
-    owners = balance(cluster.map.owners, active, loads, policy.tolerance, policy.buckets_max)
+    owners = balance(cluster.map.owners, active, loads, LOAD_TOLERANCE, policy.buckets_max)
     return moves_to(cluster.map, owners)

@@ -122,5 +122,5 @@ def announced_specs(settings: Settings) -> list[tuple[Announcement, EndpointSpec
     for announcement in settings.announce:
         address = parse_address(announcement.address)
         if address is not None:
-            found.append((announcement, EndpointSpec(address[0], address[1], announcement.weight, announcement.zone)))
+            found.append((announcement, EndpointSpec(address[0], address[1], announcement.weight)))
     return found

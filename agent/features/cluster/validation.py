@@ -60,8 +60,6 @@ def _announcements(settings: Settings) -> list[tuple[str, str]]:
         errors.extend(health_conflicts(one.health, f"{path}.health"))
         if one.weight > ANNOUNCED_WEIGHT_MAX:
             errors.append((f"{path}.weight", f"found {one.weight}, expected at most {ANNOUNCED_WEIGHT_MAX}"))
-        if len(one.zone) > ANNOUNCED_LENGTH_MAX or not one.zone.isprintable():
-            errors.append((f"{path}.zone", f"found {one.zone[:60]!r}, expected at most {ANNOUNCED_LENGTH_MAX} printable characters"))
         if len(one.tags) > ANNOUNCED_TAGS_MAX or any(len(text) > ANNOUNCED_LENGTH_MAX for pair in one.tags.items() for text in pair):
             errors.append((f"{path}.tags", f"expected at most {ANNOUNCED_TAGS_MAX}, of at most {ANNOUNCED_LENGTH_MAX} characters each"))
     return errors

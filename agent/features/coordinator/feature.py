@@ -79,7 +79,7 @@ async def start_coordinator(agent: AgentContext, config: CoordinatorConfig) -> C
     """Start a replica. Raises OSError if it cannot listen or read a required file."""
     api = agent.get(API)
     store = make_store(config.store, api.address if api is not None else "", agent.get(SYSTEM_TOKEN) or "")
-    fleet = Fleet(config.agents_max, Timings(config.agents.heartbeat), name=agent.agent_id)
+    fleet = Fleet(timings=Timings(config.agents.heartbeat), name=agent.agent_id)
     context = Context(
         fleet=fleet,
         store=store,

@@ -174,7 +174,7 @@ class InsightsFeature(Feature):
         self._analyzer.step(time(), [self._latest])
 
     def tick(self, now: float) -> None:
-        if not self._config.contain_retry_storms or now - self._storms_at < 1.0:
+        if now - self._storms_at < 1.0:
             return
         self._storms_at = now
         path = self.agent.path

@@ -12,7 +12,7 @@ from agent.cache.objects.core.origin import new_origin, truncated
 from agent.cache.objects.hot import HotObjects
 from agent.cache.objects.isolation import Isolation
 from agent.cache.objects.placement import Placement
-from agent.cache.objects.region_stream import StreamConsumer, StreamPublisher, StreamStats
+from agent.cache.objects.region_stream import STREAM_ENTRIES, StreamConsumer, StreamPublisher, StreamStats
 from agent.cache.objects.service import ObjectService
 from agent.features.api.spec import API
 from agent.features.cluster.spec import CLUSTER, MESH
@@ -128,7 +128,7 @@ def _watch(agent: AgentContext, config: ObjectsConfig, coherence: Coherence, tie
     from agent.cache.redis.tracking import Tracker
     from agent.cache.redis.untracking import Untracker
 
-    tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat, lambda names: coherence.changed(watch, names))
+    tracker = Tracker(Guards(config.coherence.horizon), config.coherence.beat_s, lambda names: coherence.changed(watch, names))
     tracker.on_refused = lambda text: agent.log.warning("tier tells of no changes", tier=tier.name, why=text)
     watch = Watch(tier.name, tracker, Untracker(tier.client, tracker), lambda key: tier.names.record(*key), tier.names.key)
     tier.client.track(tracker)
@@ -150,7 +150,7 @@ def _join_regions(
             agent.log.info("reads other regions' writes", region=region)
 
     stats.on_event = log_event
-    coherence.publisher = StreamPublisher(region, l3.client, l3.names.stream, config.coherence.stream_entries, stats)
+    coherence.publisher = StreamPublisher(region, l3.client, l3.names.stream, STREAM_ENTRIES, stats)
     l2 = tiers.get("l2")
     if l2 is None:
         return  # every agent reads L3 directly and receives its invalidations
@@ -169,7 +169,7 @@ def _join_regions(
         l3.names.stream,
         coherence.publisher,
         config.coherence.region_horizon,
-        config.coherence.beat,
+        config.coherence.beat_s,
         partial(coherence.apply_remote, l2),
         sweep_near,
         Random(),
@@ -186,8 +186,7 @@ class ObjectsFeature(Feature):
         tiers = agent.get(TIERS)
         service = self.service = ObjectService(config, tiers or [], region, writer, kubernetes_namespace=pod_namespace())
         self.coherence = start_coherence(agent, config, service, region, writer)
-        if config.hot.keys:
-            start_hot(agent, config.hot, service)
+        start_hot(agent, config.hot, service)
         if config.ahead is not None:
             from agent.cache.objects.prefetch import ObjectPrefetcher
 

@@ -42,7 +42,4 @@ def validate(settings: Settings) -> list[tuple[str, str]]:
         for path, space in (("default", config.default), *((f"namespaces.{name}", space) for name, space in config.namespaces.items())):
             if space.coherence == "linearizable":
                 found.append((f"objects.{path}.coherence", "found linearizable, which needs `consensus`"))
-    coherence = config.coherence
-    if coherence.regions and settings.tiers.l3 is not None and coherence.beat * 2 > coherence.region_horizon:
-        found.append(("objects.coherence.region_horizon", f"found {coherence.region_horizon:g} s, expected at least twice the beat"))
     return found

@@ -25,7 +25,7 @@ _TIER.counter(
 )
 _TIER.counter(
     "pilotfish_tier_errors",
-    "Failed operations: open (circuit breaker), busy (in_flight_max), timeout, gone, full, read_only, ...",
+    "Failed operations: open (circuit breaker), busy (too many calls), timeout, gone, full, read_only, ...",
     lambda tier: sorted(tier.stats.errors.items()),
     by="reason",
 )

@@ -127,5 +127,3 @@ class CoordinatorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields
     performance_targets: PerformanceTargets = PerformanceTargets()
     objectives: dict[str, ServiceObjective] = {}
     """By service. The Helm chart copies its ``monitoring.objectives`` here."""
-    agents_max: Positive = 20_000
-    """Maximum number of agents. Further agents are rejected."""

@@ -17,7 +17,7 @@ from agent.core.http.fields import CONDITIONAL, SET_COOKIE, Field
 from agent.core.http.head import LENGTH, NO_BODY, ResponseHead
 from agent.core.http.parse_cache import digest_if_long
 from agent.proxy.cache.effects import note_pass, personal_mark, predicts_uncacheable, storage_of
-from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight, ReleaseGate
+from agent.proxy.cache.flight import DONE, PASSING, STREAMING, WAITING, Flight
 from agent.proxy.cache.serve import serve_entry
 from agent.proxy.exchange import Exchange
 from agent.proxy.sink import Failure
@@ -191,7 +191,7 @@ class Fill(Flight):
             value = self._cache_status(leader, b"stale", 304, stored=False, collapsed=False)
             serve_entry(leader, stale, now, value, fields_for_requester(head))
         if others:
-            ReleaseGate(self.leaver, others).open()
+            self._release(others)
 
     def _store(self, entry: Entry) -> bool:
         """Store and publish an entry, and return whether it was stored. A personal copy that is not worth storing goes nowhere."""
@@ -232,11 +232,11 @@ class Fill(Flight):
 
         Until a URL's first response, nothing showed that credentials matter. Readers with equal ones can still share a fill.
         """
-        if self.flight == self.key and CREDENTIALS in entry.vary and self.policy.cache.release_max == 0:
+        if self.flight == self.key and CREDENTIALS in entry.vary:
             for reader in readers:
                 self.leaver.regroup(reader, entry.vary)
         else:
-            ReleaseGate(self.leaver, readers).open()
+            self._release(readers)
 
     def _start_readers(self, entry: Entry, now: float, status: int) -> None:
         self.state = STREAMING
@@ -272,7 +272,7 @@ class Fill(Flight):
         else:
             self._cancel()
         if others:
-            ReleaseGate(self.leaver, others).open()
+            self._release(others)
 
     def on_body(self, piece: bytes) -> None:
         if self.state == PASSING:

@@ -4,7 +4,6 @@ No client owns the fill. If the first one disconnects or reads slowly, the other
 """
 
 from asyncio import TimerHandle
-from collections import deque
 from typing import Any, Final
 
 from agent.cache.http import cache_status
@@ -28,6 +27,8 @@ DONE: Final = 3
 
 STALL_S: Final = 30.0
 """A fill without progress for this long (or a longer configured timeout) is stalled."""
+WAITERS_MAX: Final = 1024
+"""Requests that may wait for one fill. Further ones go to the upstream."""
 
 
 class WaiterDispatcher:
@@ -44,37 +45,6 @@ class WaiterDispatcher:
     def refetch(self, fill: Source) -> None:
         """Repeat a fill's request for the whole response."""
         raise NotImplementedError
-
-
-class ReleaseGate:
-    """Releases all waiters, or `cache.release_max` at a time: the next when an earlier one has its response head."""
-
-    def __init__(self, leaver: WaiterDispatcher, waiters: list[Exchange]) -> None:
-        self._leaver = leaver
-        self._waiting = deque(waiters)
-        self._limit = 0
-        self.at_head = True
-        """Release on the response head, because the body may stream for hours."""
-
-    def open(self) -> None:
-        policy = self._waiting[0].policy if self._waiting else None
-        self._limit = policy.cache.release_max if policy is not None else 0
-        for _ in range(min(self._limit or 1, len(self._waiting))):
-            self.released()
-
-    def released(self) -> None:
-        """Release waiters until one occupies the free slot; without a limit none does."""
-        while self._waiting:
-            exchange = self._waiting.popleft()
-            if exchange.over:
-                continue
-            exchange.source = None
-            occupies = self._limit > 0 and exchange.next_waiter is None  # never replace a shard's ticket
-            if occupies:
-                exchange.next_waiter = self
-            self._leaver.forward_uncoalesced(exchange)
-            if occupies:
-                return
 
 
 class Flight(Source):
@@ -133,7 +103,7 @@ class Flight(Source):
 
     def join(self, exchange: Exchange) -> bool:
         """Add a request as a reader. Returns False if it cannot join."""
-        if not self.joinable or len(self.readers) > self.policy.cache.waiters_max:
+        if not self.joinable or len(self.readers) > WAITERS_MAX:
             return False
         if self._purged() or self.request_started_at < self.path.store.stale_before:
             self._close_to_readers()  # a request made after a purge must not get a response requested before it
@@ -192,7 +162,14 @@ class Flight(Source):
             self.path.clock()
             others = [exchange for exchange in self.readers if exchange is not self.leader]
             self.readers = [self.leader] if self.leader is not None else []
-            ReleaseGate(self.leaver, others).open()
+            self._release(others)
+
+    def _release(self, waiters: list[Exchange]) -> None:
+        """Let requests that cannot share this response go to the upstream themselves."""
+        for exchange in waiters:
+            if not exchange.over:
+                exchange.source = None
+                self.leaver.forward_uncoalesced(exchange)
 
     def _start(self, reader: Exchange, entry: Entry, *, collapsed: bool) -> None:
         value = self._cache_status(reader, self.fwd, self.upstream_status, stored=self.will_store, collapsed=collapsed)

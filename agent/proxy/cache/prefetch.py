@@ -36,6 +36,11 @@ PURPOSE: Final = ("Sec-Purpose", "prefetch")
 """See the Fetch standard, section 2.2.7."""
 TIMEOUT_S: Final = 30.0
 PRIORITY: Final = "9"
+IN_FLIGHT_MAX: Final = 8
+KEEP_S: Final = 30.0
+"""A prefetched response that is not requested within this time counts as wasted."""
+SESSION_GAP_S: Final = 300.0
+"""The idle time after which a visitor starts a new session."""
 
 
 class RequestTemplate(NamedTuple):
@@ -71,10 +76,10 @@ class ServicePlan:
         self.planner = Planner(
             self._should_skip,
             Price(policy.fetch_price * 1000.0, policy.mib_price * 1000.0),
-            Budget(policy.fetches, float(policy.bytes), policy.at_once),
+            Budget(policy.fetches, float(policy.bytes), IN_FLIGHT_MAX),
             random,
-            keep_s=policy.keep,
-            gap_s=policy.gap,
+            keep_s=KEEP_S,
+            gap_s=SESSION_GAP_S,
             ranker=parse(model) if model else None,
         )
 

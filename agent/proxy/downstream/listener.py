@@ -18,6 +18,8 @@ HANDSHAKE_S = 0.1
 """Upper bound on a TCP handshake within a pod or rack."""
 RETRY_S: Final = 0.05
 AT_ONCE: Final = 64
+BACKLOG: Final = 4096
+"""Connections that the kernel queues until the agent accepts them. `net.core.somaxconn` caps it."""
 
 
 class ThrottledAccept:

@@ -18,17 +18,14 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     sidecar_streams_max: Positive = 1024
     """HTTP/1 connections that share one mTLS connection between two sidecars. With 1 at either end, each has its own."""
     head_bytes_max: Size = 32_768
-    """Maximum size of the start line and headers. Larger requests get 431."""
+    """Maximum size of the start line and headers. Larger requests get 431, as do those with more than 128 headers. The target may have
+    16 KiB or half of this, whichever is more (414)."""
     heads_bytes_max: Size = 33_554_432
     """Maximum total size of incomplete request headers and pipelined requests. Above it, the connection that buffers most gets 408 or is
     closed."""
     responses_bytes_max: Size = 33_554_432
     """Bytes buffered for all slow receivers together: uncached responses, uploads, tunnels and TCP. Beyond it, the agent reads ahead
     less; no client is disconnected. The default shrinks in a small container."""
-    header_count_max: Positive = 128
-    """Maximum number of headers. Requests with more get 431."""
-    target_bytes_max: Size = 16_384
-    """Maximum size of the request target. Longer targets get 414."""
     body_bytes_max: Size = 0
     """Maximum request body size. Larger bodies get 413. 0 means unlimited (bodies are streamed)."""
     buffer_bytes_max: Size = 65_536

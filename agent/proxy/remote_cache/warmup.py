@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 POLL_S: Final = 0.05
 PEERS_MAX: Final = 3
 """Maximum peers to query. Their hot keys mostly overlap."""
+BYTES_MAX: Final = 16 * 1024 * 1024
+SEARCH_SHARE: Final = 1 / 3
+"""The part of `timeout` for which the agent waits for a peer, and then for L2, before it starts cold."""
 
 
 class CacheWarmer:
@@ -91,7 +94,7 @@ class CacheWarmer:
         return "done"
 
     async def _wait_for_peers(self, fleet: PeerCache) -> bool:
-        deadline = time.monotonic() + self._config.peers_timeout
+        deadline = time.monotonic() + self._config.timeout * SEARCH_SHARE
         while not any(fleet.others(space) for space in fleet.spaces):
             if time.monotonic() >= deadline:
                 return False
@@ -104,7 +107,7 @@ class CacheWarmer:
         if hot_list is None:
             return "alone"
         self.reason = "warming up: reading l2"
-        deadline = time.monotonic() + self._config.peers_timeout
+        deadline = time.monotonic() + self._config.timeout * SEARCH_SHARE
         while True:
             try:
                 full = not await self._load_hot_lists(hot_list)
@@ -120,7 +123,7 @@ class CacheWarmer:
     async def _load_hot_lists(self, hot_list: HotList) -> bool:
         """Return False when the size budget is used up. Raises TierError."""
         for service in sorted(hot_list.services()):
-            if not await hot_list.fetch(service, self._config.size - self.bytes, self._count_entry):
+            if not await hot_list.fetch(service, BYTES_MAX - self.bytes, self._count_entry):
                 return False
         return True
 
@@ -134,7 +137,7 @@ class CacheWarmer:
         if peer not in self.peers and page:
             self.peers.append(peer)
         for key, body in page:
-            if self.bytes + len(body) > self._config.size:
+            if self.bytes + len(body) > BYTES_MAX:
                 return False
             if store is not None and store.take(key, body, shift_s):
                 self._count_entry(len(body))

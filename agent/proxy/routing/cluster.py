@@ -38,6 +38,7 @@ BUCKETS: Final = 160
 _PER_OCTAVE: Final = 8
 _LOWEST_S: Final = 0.00005
 IDS_MAX: Final = 16_384
+HEDGE_DELAY_MIN_S: Final = 0.005
 
 
 class StateOwners:
@@ -488,7 +489,7 @@ class Cluster(EndpointSet):
         """Return the hedge delay in seconds, or 0.0 while there are too few latency samples."""
         hedge = self.service.hedge
         percentile = self.latency.percentile(hedge.percentile)
-        return max(percentile, hedge.delay_min) if percentile > 0.0 else 0.0
+        return max(percentile, HEDGE_DELAY_MIN_S) if percentile > 0.0 else 0.0
 
     # -- inspection
 

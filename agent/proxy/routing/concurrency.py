@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.proxy.routing.admission import ADMITTED, APPLICATION_STALLED, CONFIGURED_LIMIT, QUEUE_TOO_LONG
 from agent.proxy.routing.config import Concurrency
-from agent.proxy.routing.gradient import GradientLimit
+from agent.proxy.routing.gradient import REMEASURE_S, GradientLimit
 from agent.proxy.routing.overload import QueueEvidence
 from agent.proxy.routing.stall import Baseline, StallDetector, operation_of
 
@@ -29,7 +29,6 @@ class StuckEvidence:
     def __init__(self, config: Concurrency) -> None:
         self.limit = inf
         self.baseline = Baseline(config)
-        self._lasts_s: float = config.rtt_window
         self._until = 0.0
         self._failures: dict[int, int] = {}
         """Slow failures in a row, for each operation that used to be prompt."""
@@ -63,7 +62,7 @@ class StuckEvidence:
         if operation not in baseline.operations:
             return
         self._failures[operation] = self._failures.get(operation, 0) + 1
-        self._until = now + self._lasts_s
+        self._until = now + REMEASURE_S
         if self.limit == inf:
             self._count(now, waiting, application)
 

@@ -49,8 +49,6 @@ class Balance(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Hash key for ring_hash and maglev: ``header:NAME``, ``cookie:NAME``, ``path`` or ``client`` (its address; local callers share one key
     per agent). Requests without the key are balanced randomly. Optional for ml_optimized, which then keeps a key on one endpoint unless
     that endpoint is overloaded."""
-    ewma_decay: Duration = 10.0
-    """Time constant of the peak-EWMA latency (linkerd's default)."""
     ewma_initial: Duration = 0.030
     """Latency assumed while an endpoint's first request is in flight. An idle, unmeasured endpoint has zero cost, so it gets tried."""
     zone_preference: bool = True
@@ -97,20 +95,15 @@ class Outlier(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     consecutive_gateway: Count = 5
     """Consecutive 502, 503 or 504 responses, connection failures or timeouts that eject an endpoint. 0 disables the rule."""
     interval: Duration = 10.0
-    """How often success rate and latency are compared."""
-    success_rate_stdev: float = 1.9
-    """An endpoint whose success rate is this many standard deviations below the mean is ejected. 0 is off."""
-    success_rate_hosts_min: Count = 5
-    """Success rates are compared only if this many endpoints have had enough requests."""
+    """How often success rate and latency are compared, among at least five endpoints."""
     success_rate_requests_min: Count = 100
     """The requests that an endpoint needs in an ``interval`` for its success rate to count."""
     latency_factor: float = 0.0
     """An endpoint whose mean latency is this many times the median of all is ejected. 0 is off."""
     ejection_base: Duration = 30.0
-    """Ejection lasts this long times the number of ejections so far. If no ``outlier`` key is set, only failures that the other
-    endpoints do not share cause one, and it ends early after refused connections, or when the others fail or slow down."""
-    ejection_max: Duration = 300.0
-    """The longest ejection."""
+    """Ejection lasts this long times the number of ejections so far, up to five minutes. If no ``outlier`` key is set, only failures
+    that the other endpoints do not share cause one, and it ends early after refused connections, or when the others fail or slow
+    down."""
     ejected_share_max: Share = 0.1
     """Maximum fraction of endpoints ejected at once. One endpoint can always be ejected."""
 
@@ -124,8 +117,6 @@ class ServiceLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Maximum requests waiting for a connection."""
     connections_max: Positive = 1_048_576
     """Maximum connections per endpoint. Each HTTP/1 request holds one for as long as its stream or WebSocket lasts."""
-    idle_max: Count = 4096
-    """Maximum idle connections per endpoint, kept for reuse after a burst. ``idle_timeout`` closes the surplus."""
     idle_timeout: Duration = 30.0
     """How long an idle connection is kept."""
     connection_age_max: Duration = 30.0
@@ -148,10 +139,6 @@ class Concurrency(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True
     """The limit never falls below this."""
     limit_max: Positive = 4096
     """The limit never rises above this."""
-    window: Duration = 0.5
-    """How often the limit is recalculated."""
-    rtt_window: Duration = 60.0
-    """How often the minimum latency is remeasured."""
     tolerance: float = 2.0
     """Multiple of the minimum latency that does not count as queueing."""
     slack: Duration = 0.05
@@ -193,9 +180,7 @@ class Hedge(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
     enabled: bool = False
     """Whether slow requests are hedged."""
     percentile: Share = 0.95
-    """Percentile of recent latency after which the hedge is sent."""
-    delay_min: Duration = 0.005
-    """The shortest wait before a hedge, however low recent latency is."""
+    """Percentile of recent latency after which the hedge is sent, but no sooner than 5 ms."""
 
 
 class Timeouts(Layered, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -227,9 +212,8 @@ class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     burst: Count = 0
     """Bucket capacity. 0 means ``requests`` or ``tokens``."""
     key: str = ""
-    """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one."""
-    keys_max: Positive = 10_000
-    """Maximum number of buckets. The least recently used is evicted."""
+    """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one. Beyond 10,000 buckets, the
+    least recently used is evicted."""
     shared: str = ""
     """A name for a ``tokens`` limit that holds across agents: all limits of that name share their buckets in the nearest Redis tier. While
     Redis is unreachable, each agent applies the limit alone."""

@@ -66,7 +66,7 @@ class EffectiveSettings:
         if self._added_key_headers:
             rows["cache.key_headers"]["source"] += f" and service {self._destination.name}"
         # These configure state that all routes to the destination share.
-        for path in ("timeouts.connect", "retries.budget", "retries.budget_min", "hedge.percentile", "hedge.delay_min"):
+        for path in ("timeouts.connect", "retries.budget", "retries.budget_min", "hedge.percentile"):
             rows[path] = self._of_destination(path.partition(".")[0])[path]
         if self.breaker is not None:
             rows.update(provenance("breaker", self.breaker, self._layers("breaker")))

@@ -64,6 +64,8 @@ LATENCY_WEIGHT: Final = 0.2
 STREAM_S: Final = 0.1
 """A response whose body lasts longer than this is a stream."""
 STREAM_SCORE_MAX: Final = 8
+DECAY_S: Final = 10.0
+"""The time constant of the peak-EWMA latency (linkerd's default)."""
 
 
 class EndpointSpec:
@@ -151,7 +153,6 @@ class Endpoint:
         """Whether `ewma_s` still reflects a failed or abandoned request instead of a response."""
         self.streams = 0
         """Rises with each stream and falls with each other response. Above 0, most recent responses were streams."""
-        self.decay_s = balance.ewma_decay if balance.ewma_decay > 0 else 0.001
         self.breaker = CircuitBreaker(breaker)
         self.healthy = True
         """The result of active health checks."""
@@ -385,7 +386,7 @@ class Endpoint:
             # Capped, so that repeated failure penalties cannot compound without bound.
             self.ewma_s = min(latency_s, 60.0)
         else:
-            weight = exp((self.ewma_at - now) / self.decay_s) if now > self.ewma_at else 1.0
+            weight = exp((self.ewma_at - now) / DECAY_S) if now > self.ewma_at else 1.0
             if weight > 0.95:
                 weight = 0.95  # at high request rates, time-based decay would give samples almost no weight
             self.ewma_s = self.ewma_s * weight + latency_s * (1.0 - weight)
@@ -430,8 +431,8 @@ class Endpoint:
             return 0.0
         idle_s = now - self.ewma_at
         ewma = self.ewma_s
-        if idle_s > self.decay_s:
-            ewma *= exp((self.decay_s - idle_s) / self.decay_s)
+        if idle_s > DECAY_S:
+            ewma *= exp((DECAY_S - idle_s) / DECAY_S)
         # Weight scales only the outstanding requests. The weighted draw of candidates already covers the idle case.
         return (ewma + 0.0001) * (self.in_flight / (self.share * self.ramp) + self.idle_load)
 
@@ -442,7 +443,7 @@ class Endpoint:
     def load(self, now: float) -> float:
         """Requests outstanding for its weight. Recent failures in a row count as outstanding: failing fast must not look idle."""
         outstanding = self.in_flight
-        if self.setbacks and now - self.setback_at < self.decay_s:
+        if self.setbacks and now - self.setback_at < DECAY_S:
             outstanding += self.setbacks
         return outstanding / (self.share * self.ramp)
 

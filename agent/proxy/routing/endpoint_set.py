@@ -40,6 +40,11 @@ RAMP_MIN: Final = 0.1
 """Share of its weight that slow start begins with (Envoy's min_weight_percent)."""
 SHARED_S: Final = 60.0
 """An operation that two endpoints have failed is no evidence against either for this long."""
+EJECTION_MAX_S: Final = 300.0
+COMPARED_ENDPOINTS_MIN: Final = 5
+"""Success rates and latencies are compared only if this many endpoints have had enough requests."""
+SUCCESS_RATE_DEVIATIONS: Final = 1.9
+"""An endpoint whose success rate is this many standard deviations below the mean is ejected (Envoy's default)."""
 
 
 class OutlierDetector:
@@ -75,7 +80,7 @@ class OutlierDetector:
         """Eject an endpoint and return the duration in seconds."""
         endpoint.ejections += 1
         endpoint.ejected_total += 1
-        seconds = min(self.config.ejection_base * endpoint.ejections, self.config.ejection_max)
+        seconds = min(self.config.ejection_base * endpoint.ejections, max(self.config.ejection_base, EJECTION_MAX_S))
         endpoint.ejected_until = now + seconds
         endpoint.ejected_at = now
         endpoint.forget_failures()
@@ -97,15 +102,13 @@ class OutlierDetector:
 
     def _success_rate(self, endpoints: list[Endpoint]) -> list[tuple[Endpoint, str]]:
         config = self.config
-        if config.success_rate_stdev <= 0.0:
-            return []
         counted = [endpoint for endpoint in endpoints if endpoint.window_requests >= config.success_rate_requests_min]
-        if len(counted) < max(config.success_rate_hosts_min, 1):
+        if len(counted) < COMPARED_ENDPOINTS_MIN:
             return []
         rates = [1.0 - endpoint.window_failures / endpoint.window_requests for endpoint in counted]
         mean = sum(rates) / len(rates)
         deviation = sqrt(sum((rate - mean) ** 2 for rate in rates) / len(rates))
-        threshold = mean - config.success_rate_stdev * deviation
+        threshold = mean - SUCCESS_RATE_DEVIATIONS * deviation
         worst = sorted(zip(rates, range(len(counted)), strict=True))
         return [
             (counted[index], f"success rate {rate:.1%} below {threshold:.1%}")
@@ -122,7 +125,7 @@ class OutlierDetector:
             good = endpoint.window_requests - endpoint.window_failures
             if good >= config.success_rate_requests_min:
                 means.append((endpoint.window_latency_s / good, index))
-        if len(means) < max(config.success_rate_hosts_min, 2):
+        if len(means) < COMPARED_ENDPOINTS_MIN:
             return []
         means.sort()
         median = means[len(means) // 2][0]

@@ -8,7 +8,7 @@ Queueing delays even the cheapest request, so *present* is a window's minimum la
 ms reads and minute-long inference therefore does not look like a queue. Nor does a general slowdown that a much lower limit fails to
 improve.
 
-After the limit has been saturated for a while, it is halved for one second per `rtt_window`, much as BBR drains its queue to measure.
+After the limit has been saturated for a while, it is halved for one second per REMEASURE_S, much as BBR drains its queue to measure.
 Otherwise an agent that starts against an overloaded service would never observe its unloaded latency.
 """
 
@@ -17,6 +17,10 @@ from typing import Final
 
 from agent.proxy.routing.config import Concurrency
 
+WINDOW_S: Final = 0.5
+"""How often the limit is recalculated."""
+REMEASURE_S: Final = 60.0
+"""How often the baseline latency is measured again."""
 PROBE_AFTER_WINDOWS: Final = 20
 """Ten seconds at the limit. A limit that is still ramping up to the service's capacity has grown by half by then."""
 NO_IMPROVEMENT_RATIO: Final = 0.7
@@ -90,7 +94,7 @@ class GradientLimit:
         if now < self._next_at:
             return
         config = self.config
-        self._next_at = now + config.window
+        self._next_at = now + WINDOW_S
         if self._window_count < 10:
             return
         present = self._window_min_s
@@ -104,7 +108,7 @@ class GradientLimit:
             if not self._probe_windows:
                 self.limit = self._probed_from
         elif self._full_windows >= PROBE_AFTER_WINDOWS and now >= self._probe_at and self.limit > config.limit_min:
-            self._probe_at = now + config.rtt_window
+            self._probe_at = now + REMEASURE_S
             self._probe_windows = PROBE_WINDOWS
             self._probed_from = self.limit
             self.limit = max(self.limit / 2.0, float(config.limit_min))
@@ -127,7 +131,7 @@ class GradientLimit:
             self._before = self._before or self.limit
             self._before_s = present_s
             self._before_peak = self._window_peak
-            self._evaluate_at = now + 2.0 * present_s + 4.0 * config.window
+            self._evaluate_at = now + 2.0 * present_s + 4.0 * WINDOW_S
         elif (
             now >= self._evaluate_at and self._window_peak <= 0.5 * self._before_peak and present_s >= NO_IMPROVEMENT_RATIO * self._before_s
         ):
@@ -135,26 +139,26 @@ class GradientLimit:
             self.overload.clear()
             self._before = 0.0
             self.shortest_s = self._window_sum_s / self._window_count
-            self._forget_at = now + config.rtt_window
+            self._forget_at = now + REMEASURE_S
             return
         # A limit that is not being used says nothing about whether it could be higher.
         if gradient < 1.0 or self._window_peak * 2 >= self.limit:
             self.limit = min(max(limit, float(config.limit_min)), float(config.limit_max))
 
     def _measure(self, now: float, mean_s: float) -> None:
-        """Track the baseline latency, accepting a higher one after `rtt_window`.
+        """Track the baseline latency, accepting a higher one after REMEASURE_S.
 
         A higher baseline is not accepted while requests queue, because it would include queueing and the limit would drift up forever. At
         the minimum limit, queueing is minimal and the measurement is trusted (Envoy also measures at its minimum).
         """
         if self.shortest_s == 0.0 or mean_s < self.shortest_s:
             self.shortest_s = mean_s
-            self._forget_at = now + self.config.rtt_window
+            self._forget_at = now + REMEASURE_S
         elif now >= self._forget_at:
             queued = self._is_slow(self._window_min_s)
             if not queued or self.limit <= self.config.limit_min + sqrt(self.limit):
                 self.shortest_s = mean_s
-                self._forget_at = now + self.config.rtt_window
+                self._forget_at = now + REMEASURE_S
 
 
 class OverloadDetector:

@@ -12,12 +12,13 @@ from math import inf
 from typing import Final
 
 from agent.proxy.routing.config import Concurrency
+from agent.proxy.routing.gradient import WINDOW_S
 from agent.proxy.routing.stall import OPERATIONS_MAX, operation_of
 
 EVIDENCE: Final = 20
 """This many successes in a row must have taken over half of the timeout, and then this many calls in a row must be lost."""
 EVIDENCE_WINDOWS: Final = 2
-"""The losses must go on for this many `concurrency.window`s, which those of a single burst do not."""
+"""The losses must go on for this many windows, which those of a single burst do not."""
 SAMPLES: Final = 64
 STORM_FACTOR: Final = 1.5
 STORM_TIMEOUTS: Final = 1.5
@@ -143,7 +144,7 @@ class QueueEvidence:
         self._lost += 1
         self._timeout_s += (latency_s - self._timeout_s) / self._lost
         self._remember(target)
-        if self._lost >= EVIDENCE and now >= self._first_lost_at + EVIDENCE_WINDOWS * self._config.window:
+        if self._lost >= EVIDENCE and now >= self._first_lost_at + EVIDENCE_WINDOWS * WINDOW_S:
             self._lost = 0
             if now >= self._paused_until and (self._rose_to_timeout() or self._is_retry_storm(now, waiting)):
                 self._impose(now, waiting)
@@ -153,7 +154,7 @@ class QueueEvidence:
             return
         if now >= self._met_at + RECOVERY_S:
             self.limit = inf
-        elif now >= self._round_began + max(self._timeout_s, self._config.window):
+        elif now >= self._round_began + max(self._timeout_s, WINDOW_S):
             self._end_round(now)
         else:
             self._raise_early(now)

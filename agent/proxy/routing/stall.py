@@ -9,6 +9,7 @@ import re
 from typing import Final
 
 from agent.proxy.routing.config import Concurrency
+from agent.proxy.routing.gradient import REMEASURE_S
 
 SLOW_RESULTS_MIN: Final = 10
 """How many inbound requests in a row must be slow."""
@@ -62,7 +63,6 @@ class StallDetector:
     def __init__(self) -> None:
         config = Concurrency()
         self.baseline = Baseline(config)
-        self._lasts_s: float = config.rtt_window
         self._until = 0.0
         self._slow = 0
         self._waiting = 0
@@ -100,4 +100,4 @@ class StallDetector:
         elif operation != self._first_operation:
             self._several_operations = True
         self._slow += 1
-        self._until = now + self._lasts_s
+        self._until = now + REMEASURE_S

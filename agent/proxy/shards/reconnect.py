@@ -24,7 +24,6 @@ class KeyedRequest:
     def __init__(self, shards: ShardSet, exchange: Exchange) -> None:
         self.shards = shards
         self.exchange = exchange
-        self.at_head = False
         self.moved_at = 0.0
         """When the agent learned that the key is moving away, or 0."""
         self.inputs_before_move = 0

@@ -28,6 +28,8 @@ GATHER_S: Final = 0.05
 """How long a line waits for others. Waking the thread costs as much as formatting dozens of lines."""
 BATCH_LINES: Final = 1024
 """Maximum lines per write. If the write fails, all of them count as lost."""
+QUEUED_LINES_MAX: Final = 10_000
+"""Further lines are dropped and counted."""
 _REOPEN: Final = b""
 """Takes its place among the lines."""
 
@@ -158,7 +160,7 @@ def _open_log(path: str) -> Any:
 
 class AccessLogger(LogWriter):
     def __init__(self, config: AccessLog) -> None:
-        super().__init__(config.path, config.queue_max)
+        super().__init__(config.path, QUEUED_LINES_MAX)
         self.config = config
         self._sample: float = config.sample
         self._shows_query: bool = config.query

@@ -7,6 +7,7 @@ from random import random
 from time import perf_counter
 from typing import Final
 
+from agent.core.http.head import HEADER_COUNT_MAX
 from agent.core.security import on_loopback
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.upstream.connection import (
@@ -52,7 +53,6 @@ class PoolLimits:
         self.age_max_s = 0.0
         self.dns_ttl_s = 5.0
         self.head_bytes_max = 32_768
-        self.header_count_max = 128
 
 
 class Pool(ConnectionHome):
@@ -240,7 +240,7 @@ class Pool(ConnectionHome):
 
     def _new_connection(self, user: AttemptHandler) -> UpstreamConnection:
         limits = self.limits
-        connection = UpstreamConnection(self, limits.head_bytes_max, limits.header_count_max)
+        connection = UpstreamConnection(self, limits.head_bytes_max, HEADER_COUNT_MAX)
         connection.held = user.wants_tunnel() or user.wants_http2()
         if limits.age_max_s > 0.0:
             connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())

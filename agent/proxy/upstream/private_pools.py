@@ -51,7 +51,6 @@ class PrivatePools:
             limits.connect_timeout_s = model.connect_timeout_s
             limits.dns_ttl_s = model.dns_ttl_s
             limits.head_bytes_max = model.head_bytes_max
-            limits.header_count_max = model.header_count_max
             pool = self._pools[shared] = Pool(shared.loop, shared.wheel, shared.host, shared.port, limits)
             pool.dialer = shared.dialer
             pool.name = shared.name

@@ -20,6 +20,7 @@ from agent.runtime.api.router import ONE, Router
 from agent.runtime.api.server import ApiServer
 
 HANDSHAKE_S: Final = 10.0
+CONNECTIONS_MAX: Final = 16_384
 PIPELINE_MAX: Final = 4
 """Browsers do not pipeline requests."""
 
@@ -31,15 +32,8 @@ class BrowserListener(ApiServer):
     """
 
     def __init__(self, config: RoomsBrowserConfig, hub: RoomHub, check_head: Callable[[RequestHead], None], erased: ErasedUsers) -> None:
-        super().__init__(
-            ApiConfig(
-                listen=config.listen,
-                connections_max=config.connections_max,
-                pipeline_max=PIPELINE_MAX,
-                body_bytes_max=config.body_bytes_max,
-                keep_alive=HANDSHAKE_S,
-            )
-        )
+        api = ApiConfig(listen=config.listen, connections_max=CONNECTIONS_MAX, body_bytes_max=config.body_bytes_max)
+        super().__init__(api, PIPELINE_MAX, keep_alive_s=HANDSHAKE_S)
         self._check_head = check_head
         self.audit: UserAudit | None = None
         self._hub = hub

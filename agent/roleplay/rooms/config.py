@@ -14,8 +14,6 @@ class RoomsBrowserConfig(Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The sites whose pages may connect, such as ``https://app.example.com``. Clients that send no Origin need only a token."""
     secrets: tuple[str, ...] = ()
     """Token secrets of at least 32 characters, the same on every agent. The first signs and all verify."""
-    connections_max: Positive = 16_384
-    """Further connections get 503."""
     requests_per_second: Positive = 20
     """HTTP requests per user and agent, in bursts of up to five seconds' worth. Each 4 KiB of a body counts as one more."""
     body_bytes_max: Size = 128 * 1024

@@ -19,23 +19,14 @@ class ApiConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """State key prefixes to reserve besides the built-in ones, such as another agent's custom ``coordinator.store.prefix``."""
     connections_max: Positive = 4_096
     """Maximum connections. Further connections get 503 and are closed."""
-    pipeline_max: Positive = 128
-    """Maximum pipelined requests per connection. Reading pauses at the limit."""
-    head_bytes_max: Size = 16_384
-    """Maximum size of the request line and headers. Larger requests get 431."""
     body_bytes_max: Size = 2 * 1024 * 1024
     """Maximum request body size. Larger bodies get 413. The state machine also limits value sizes."""
     head_timeout: Duration = 10.0
     """Time from a request's first byte to the end of its body (408). A chat completion gets this time again for each 128 KiB."""
-    keep_alive: Duration = 120.0
-    """Idle time between requests before the connection is closed."""
     timeout: Duration = 5.0
     """Default request timeout. A request may set its own ``timeout``, up to 60 s."""
     watches_max: Positive = 4_096
     """Maximum watches and observers per agent."""
-    watch_buffer: Size = 65_536
-    """Unread bytes buffered per watcher, plus one event. At the limit, delivery pauses; the watcher later resumes, or receives
-    ``compacted`` if the events are gone. Every stalled watcher can use this much memory."""
     watch_stall: Duration = 30.0
     """A watcher that reads nothing for this long is disconnected."""
     heartbeat: Duration = 15.0

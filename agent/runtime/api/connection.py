@@ -29,6 +29,8 @@ HEADERS_MAX: Final = 64
 PROGRESS_BYTES: Final = 128 * 1024
 """On a route for large bodies, each further part of this size restarts the request's timeout."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+HEAD_BYTES_MAX: Final = 16_384
+"""The request line and headers. Larger requests get 431."""
 
 
 class ApiConnection(ResponseWriter):
@@ -84,7 +86,7 @@ class ApiConnection(ResponseWriter):
             self._refuse(ApiError(503, "busy", f"the API has reached its limit of {api.config.connections_max} connections", "no"))
         else:
             limit_unsent(transport, KERNEL_UNSENT_BYTES)
-            self._limit(api.config.keep_alive)
+            self._limit(api.keep_alive_s)
 
     def connection_lost(self, error: BaseException | None) -> None:
         self.disconnected = True
@@ -158,7 +160,7 @@ class ApiConnection(ResponseWriter):
             if self._body is not None:
                 data = self._read_body(data)
                 continue
-            if len(self.calls) >= api.config.pipeline_max or self._writing_paused:
+            if len(self.calls) >= api.pipeline_max or self._writing_paused:
                 self._buffer = data
                 self._pause()
                 break
@@ -167,7 +169,7 @@ class ApiConnection(ResponseWriter):
                 self._blank = True
                 continue
             end = data.find(b"\r\n\r\n") + 4
-            if end < 4 or end > api.config.head_bytes_max:
+            if end < 4 or end > HEAD_BYTES_MAX:
                 self._unfinished(data, end)
                 break
             try:
@@ -203,11 +205,11 @@ class ApiConnection(ResponseWriter):
             if not self._writing_paused:
                 self.alarm.deadline = 0.0
         elif not self.calls and self._lingered < 0 and self._body is None and not self._buffer and self._stream is None:
-            self._limit(self.api.config.keep_alive)
+            self._limit(self.api.keep_alive_s)
 
     def _unfinished(self, data: bytes, end: int) -> None:
         """Handle an incomplete or oversized head."""
-        limit = self.api.config.head_bytes_max
+        limit = HEAD_BYTES_MAX
         if end > limit or len(data) > limit:
             self._refuse(ApiError(431, "too_large", f"a head of more than {limit} bytes", "no"))
             return
@@ -422,7 +424,7 @@ class ApiConnection(ResponseWriter):
 
     def _resume(self) -> None:
         """Resume reading if the pipeline and write buffer have room."""
-        if self.disconnected or self._writing_paused or self._last or len(self.calls) >= self.api.config.pipeline_max:
+        if self.disconnected or self._writing_paused or self._last or len(self.calls) >= self.api.pipeline_max:
             return
         if self._is_waiting():
             return

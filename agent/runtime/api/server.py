@@ -32,6 +32,10 @@ SENDERS_MAX: Final = 512
 MEMO_HEAD_MAX: Final = 1_024
 """Maximum size of a memoized head. PLANS_MAX limits the memoized heads, and SENDERS_MAX the memoized header blocks and templates."""
 TARGET_BYTES_MAX: Final = 8_192
+PIPELINE_MAX: Final = 128
+"""Pipelined requests on one connection, at which reading pauses."""
+KEEP_ALIVE_S: Final = 120.0
+"""The idle time between requests after which a connection is closed."""
 BACKLOG: Final = 1_024
 DRAIN_S: Final = 1.0
 _SEEN: Final = re.compile(rb"\r\nPilotfish-Seen: ([!-~]{1,512})(?=\r\n)")
@@ -51,8 +55,10 @@ def _is_worth_keeping(plan: CallPlan, raw: bytes) -> bool:
 class ApiServer:
     """An agent's application API server. It is independent of the services behind its routes."""
 
-    def __init__(self, config: ApiConfig) -> None:
+    def __init__(self, config: ApiConfig, pipeline_max: int = PIPELINE_MAX, keep_alive_s: float = KEEP_ALIVE_S) -> None:
         self.config = config
+        self.pipeline_max = pipeline_max
+        self.keep_alive_s = keep_alive_s
         self.loop = asyncio.get_running_loop()
         self.wheel = TimerWheel(self.loop)
         self.stats = ServerStats()

@@ -12,7 +12,7 @@ from tests.harness.wait import wait_until
 
 GLOBAL_PORT = 17949
 WAN_PORT = PORT + 1
-GLOBAL_TIMING = {"heartbeat": "60ms", "election": "600ms", "sync": "200ms"}
+GLOBAL_TIMING = {"heartbeat": "60ms", "election": "600ms"}
 
 
 class RegionGroups(FaultableGroup):

@@ -48,7 +48,7 @@ class Replicas(LoopThread):
             return time.time() + self.late_s
 
         config = self.config
-        context = Context(Fleet(config.agents_max), self.store, Audit(self.store, name, wall), Logger("error"), config, name, now, wall)
+        context = Context(Fleet(), self.store, Audit(self.store, name, wall), Logger("error"), config, name, now, wall)
         coordinator = Coordinator(context, [*parts(config, specs=()), *made], "test")
         await coordinator.start()
         return coordinator

@@ -19,7 +19,7 @@ SPACES: dict[str, Any] = {
 
 
 def settings(server: RedisServer | None, name: str, region: str = "eu", **objects: Any) -> dict[str, Any]:
-    tier = {"timeout": "1s", "breaker": {"backoff": "50ms", "backoff_max": "200ms"}}
+    tier = {"timeout": "1s"}
     tiers = (
         {}
         if server is None

@@ -34,7 +34,7 @@ SPACES: Final = {
 
 def objects(**more: Any) -> dict[str, Any]:
     """The `objects` section."""
-    coherence = {"horizon": f"{HORIZON_S}s", "beat": "200ms", "region_horizon": "2s", **more.pop("coherence", {})}
+    coherence = {"horizon": f"{HORIZON_S}s", "region_horizon": "2s", **more.pop("coherence", {})}
     return {"coherence": coherence, "namespaces": {**SPACES, **more.pop("namespaces", {})}, **more}
 
 

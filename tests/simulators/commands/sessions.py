@@ -3,6 +3,7 @@
 import argparse
 
 from agent.cache.objects.core.config import AheadConfig
+from agent.cache.objects.prefetch import BYTES_PER_S, FETCHES_PER_S, IN_FLIGHT_MAX, MIB_PRICE_MS
 from agent.cache.prefetch.cost_model import Budget, Price
 from tests.simulators.sessions import Result, Sessions, Users
 
@@ -22,13 +23,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     config = AheadConfig()
-    price = Price(config.fetch_price * 1e3, config.mib_price * 1e3)
+    price = Price(config.fetch_price * 1e3, MIB_PRICE_MS)
     print("| read probability | tier latency | L1 misses removed | waiting removed | precision | wasted | reads |")
     print("|---|---|---|---|---|---|---|")
     for certain in CERTAIN:
         for far in FAR:
             world = Users(users=args.users, room=args.room, certain=certain, far=far, at_once=100)
-            budgets = [Budget(config.fetches, float(config.bytes), config.at_once) for _ in range(2)]
+            budgets = [Budget(FETCHES_PER_S, BYTES_PER_S, IN_FLIGHT_MAX) for _ in range(2)]
             base = Sessions(world, args.seed, None, budgets[0], 0.0).run(args.reads)
             found = Sessions(world, args.seed, price, budgets[1], args.likely).run(args.reads)
             print(f"| {certain:.0%} | {world.far_ms if far else world.near_ms:g} ms | {' | '.join(_cells(base, found))} |", flush=True)

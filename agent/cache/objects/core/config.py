@@ -1,14 +1,16 @@
 """The `objects:` configuration section."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from agent.core.units import Count, Duration, Positive, Share, Size
+from agent.core.units import Duration, Positive, Share, Size
 
 DataType = Literal["generic", "user_profile", "ai_persona_state", "session", "static", "derived", "configuration"]
 Write = Literal["through", "behind", "aside"]
 Coherence = Literal["ttl", "invalidate", "read_your_writes", "linearizable"]
+Horizon = Annotated[float, Meta(ge=0.1, extra={"unit": "duration"})]
+BEAT_S_MAX: Final = 0.5
 
 
 class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -36,8 +38,6 @@ class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Which configured tiers store these objects."""
     affinity: str | None = None
     """Default placement: empty for all regions, ``local`` for only the writing region, a home region, or several with commas."""
-    weight: float | None = None
-    """Eviction cost relative to other objects of the same size."""
     isolated: bool = True
     """Keep each Kubernetes namespace's objects apart. With false, they are shared with the agents of other Kubernetes namespaces that also
     set it, and with those outside Kubernetes."""
@@ -46,20 +46,21 @@ class NamespaceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 class CoherenceConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Staleness bounds for object reads. See docs/concepts/coherence.md for the formulas."""
 
-    horizon: Duration = 2.0
+    horizon: Horizon = 2.0
     """How long values read from a tier stay fresh in memory after the last heartbeat on its invalidation connection. Bounds the staleness
     of ``invalidate`` and ``read_your_writes``."""
-    beat: Duration = 0.5
-    """Heartbeat interval on each tier connection. Keep it below half of ``horizon`` to tolerate one lost heartbeat."""
     regions: bool = True
     """Apply other regions' writes to L2. With false, L2 is trusted while L3 is unreachable, but serves replaced and deleted objects until
     they expire."""
-    region_horizon: Duration = 5.0
+    region_horizon: Horizon = 5.0
     """How long L2 is trusted after the last read of the invalidation stream. After that, reads also check L3."""
-    stream_entries: Positive = 100_000
-    """Approximate length of the invalidation stream. A region that falls further behind removes all cross-region objects from its L2."""
     gossip: bool = True
     """Also send invalidations by gossip. Without a tier, this is the only invalidation channel."""
+
+    @property
+    def beat_s(self) -> float:
+        """The heartbeat interval on each tier connection. One lost heartbeat does not exceed either horizon."""
+        return min(BEAT_S_MAX, self.horizon / 4, self.region_horizon / 4)
 
 
 class HotConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -67,13 +68,9 @@ class HotConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     rate: Annotated[float, Meta(gt=0)] = 100.0
     """Fleet-wide reads per second that make a key hot. It stays hot until the rate falls to half of this."""
-    keys: Count = 64
-    """Maximum number of hot keys. 0 disables hot-key replication."""
-    renew: Duration = 2.0
-    """Refresh interval, with jitter, for hot objects that no tier sends invalidations for."""
     copies: Annotated[int, Meta(ge=1, le=16)] = 1
     """Number of Redis keys, and thus Redis Cluster nodes, that share each hot key's reads in ``ttl`` namespaces. A copy lags by up to
-    ``renew``."""
+    2 s."""
 
 
 class AheadConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -86,16 +83,6 @@ class AheadConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     """Minimum predicted read probability for a prefetch."""
     fetch_price: Duration = 0.0002
     """Minimum expected time saved that justifies a prefetch."""
-    mib_price: Duration = 0.01
-    """Additional time saved that is required per MiB prefetched."""
-    fetches: Annotated[float, Meta(ge=0)] = 500.0
-    """Maximum prefetches per second."""
-    bytes: Size = 16 * 1024 * 1024
-    """Maximum bytes prefetched per second."""
-    at_once: Count = 32
-    """Maximum concurrent prefetches."""
-    keep: Duration = 30.0
-    """A prefetched object not read within this time counts as wasted. Also the idle time after which a subject's history resets."""
 
 
 class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -113,8 +100,6 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Settings for unconfigured namespaces."""
     strict: bool = False
     """Reject unconfigured namespaces with 404."""
-    namespaces_max: Positive = 256
-    """Maximum unconfigured namespaces in use. Further ones get 507."""
     behind_entries_max: Positive = 10_000
     """Maximum entries in the write-behind queue. Further writes wait."""
     behind_bytes_max: Size = 32 * 1024 * 1024
@@ -122,14 +107,6 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     behind_delay: Duration = 0.05
     """How long write-behind waits to coalesce writes to a key. This delay plus the tier's write latency is the data-loss window if the
     agent is killed."""
-    fill_lease: Duration = 10.0
-    """Default fill lease duration. When it expires, another caller loads the object."""
-    fill_wait: Duration = 5.0
-    """Default time to wait for another caller's load."""
-    waiters_max: Positive = 10_000
-    """Maximum requests per agent waiting for loads. Further requests return immediately."""
-    promote_after: Positive = 2
-    """Number of recent L3 reads in a region after which an object is promoted to its L2."""
     hot: HotConfig = HotConfig()
     ahead: AheadConfig | None = None
     """Object prefetching (docs/guides/prefetch.md). Disabled if unset."""

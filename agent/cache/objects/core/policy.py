@@ -92,7 +92,7 @@ def resolve(config: NamespaceConfig) -> NamespacePolicy:
         compress_above=base.compress_above if config.compress_above is None else config.compress_above,
         tiers=base.tiers if config.tiers is None else frozenset(config.tiers),
         affinity=base.affinity if config.affinity is None else config.affinity,
-        weight=base.weight if config.weight is None else config.weight,
+        weight=base.weight,
     )
 
 

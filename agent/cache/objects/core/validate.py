@@ -34,9 +34,6 @@ def problems(config: ObjectsConfig) -> list[tuple[str, str]]:
             re.compile(config.ahead.subject)
         except re.error as error:
             found.append(("ahead.subject", f"found {config.ahead.subject[:80]!r}, expected a regular expression: {error}"))
-    coherence = config.coherence
-    if coherence.beat * 2 > coherence.horizon:
-        found.append(("coherence.beat", f"found {coherence.beat:g} s, expected at most half of horizon, {coherence.horizon:g} s"))
     return found
 
 
@@ -46,8 +43,6 @@ def _space(config: NamespaceConfig) -> list[tuple[str, str]]:
         value = getattr(config, field)
         if value is not None and value > TTL_S_MAX:
             found.append((field, f"found {value:g} s, expected at most a year"))
-    if config.weight is not None and config.weight <= 0.0:
-        found.append(("weight", f"found {config.weight:g}, expected more than 0"))
     if config.affinity is not None and not affinity.is_valid(config.affinity):
         found.append(("affinity", f"found {config.affinity[:60]!r}, expected {affinity.EXPECTED}"))
     if config.coherence == "linearizable" and resolve(config).write == "behind":

@@ -19,6 +19,10 @@ FULL: Final = 0.95
 """No replica is taken beyond this share of its memory limit."""
 LOAD_RISE: Final = 1.1
 """A load has risen once it is this many times its lowest earlier value."""
+CURABLE_SIGNALS: Final = ("memory", "descriptors", "pool")
+"""The signals that a restart cures."""
+UTILIZATION_MAX: Final = 0.8
+"""No replica is drained if the others would then average more than this share of their capacity."""
 
 
 class Baseline(NamedTuple):
@@ -130,13 +134,13 @@ class Recovery(Struct, frozen=True, kw_only=True):
         return self.drained_until > 0 and self.phase == "done" and bool(self.reason)
 
 
-def curable(predictions: Iterable[Prediction], config: RecoveryConfig) -> list[Prediction]:
+def curable(predictions: Iterable[Prediction]) -> list[Prediction]:
     """The predictions that a restart cures. `memory` includes `memory:CONTAINER`."""
-    return [prediction for prediction in predictions if is_curable(prediction.signal, config)]
+    return [prediction for prediction in predictions if is_curable(prediction.signal)]
 
 
-def is_curable(signal: str, config: RecoveryConfig) -> bool:
-    return ("memory" if signal.startswith("memory:") else signal) in config.signals
+def is_curable(signal: str) -> bool:
+    return ("memory" if signal.startswith("memory:") else signal) in CURABLE_SIGNALS
 
 
 def total_load(replicas: Sequence[Replica]) -> float | None:
@@ -158,7 +162,7 @@ def quorum_objection(candidate: Replica, recoveries: Iterable[Recovery], config:
 
 def _futility(remaining: Sequence[Replica], config: RecoveryConfig) -> str:
     """Without a restart, moving traffic to replicas that fail too gains nothing, and leaves none to serve when they do."""
-    is_futile = config.mode == "drain" and all(curable(one.insights.predictions, config) for one in remaining)
+    is_futile = config.mode == "drain" and all(curable(one.insights.predictions) for one in remaining)
     return "every other replica is predicted to fail too" if is_futile else ""
 
 
@@ -171,8 +175,8 @@ def shortage(recovery: Recovery, replicas: Sequence[Replica], config: RecoveryCo
     remaining = [one for one in replicas if one.available and one.agent != recovery.agent]
     if not remaining:
         return "no other replica is available"
-    if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > config.utilization_max:
-        return "the remaining replicas exceed utilization_max"
+    if max(recovery.load, total_load(remaining) or 0.0) / len(remaining) > UTILIZATION_MAX:
+        return f"the remaining replicas exceed {UTILIZATION_MAX:.0%} utilization"
     if _fullest(remaining, 0.0) > FULL:
         return "a remaining replica is short of memory"
     quorum_objections = (quorum_objection(one, (), config) for one in replicas if one.agent == recovery.agent)
@@ -197,8 +201,8 @@ def objection(candidate: Replica, replicas: Sequence[Replica], history: Sequence
         return "it is the last available replica in its region"
     if load is None:
         return "the replicas' load is unknown; install metrics-server, or set insights.process, metrics_url or capacity"
-    if load / len(remaining) > config.utilization_max:
-        return "the remaining replicas would exceed utilization_max"
+    if load / len(remaining) > UTILIZATION_MAX:
+        return f"the remaining replicas would exceed {UTILIZATION_MAX:.0%} utilization"
     if _fullest(remaining, 1 / len(remaining)) > FULL:
         return "a remaining replica may lack the memory for its share"
     if any(prediction.signal in SATURATION for one in remaining for prediction in one.insights.predictions):

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from agent.core.units import Duration, Positive, Share, Size
+from agent.core.units import Duration, Positive, Size
 
 Interval = Annotated[float, Meta(ge=0.05, le=120, extra={"unit": "duration"})]
 Amount = Annotated[float, Meta(ge=0, le=1e18)]
@@ -36,8 +36,6 @@ class InsightsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The application's CPU request in cores, for sizing advice."""
     sizing_window: Annotated[float, Meta(ge=1, extra={"unit": "duration"})] = 86_400.0
     """How long use is observed before a request is called oversized."""
-    contain_retry_storms: bool = True
-    """Suspend retries and hedges to a service while most requests fail despite them."""
 
 
 class CoordinatorInsights(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -57,14 +55,10 @@ class RecoveryConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """The URL that restarts an instance. Calls are signed with `coordinator.scaling.webhook_secret_file`."""
     services: tuple[str, ...] = ()
     """If set, all other services stay in dry run."""
-    signals: tuple[str, ...] = ("memory", "descriptors", "pool")
-    """The signals that a restart cures."""
     unavailable_max: Positive = 1
     """Replicas of a service in one region that may be unavailable at once, for any reason."""
     per_hour_max: Positive = 6
     """Recoveries of a service in one region per hour."""
-    utilization_max: Share = 0.8
-    """No replica is drained if the others would then average more than this share of their capacity."""
     shift_delay: Duration = 10.0
     """How long an instance keeps serving after it reports not ready, so that load balancers can stop sending to it."""
     timeout: Duration = 300.0

@@ -304,7 +304,7 @@ class RecoveryPart(Part):
             group, histories, pod = self._group(record), _insights(record).histories, self._pod(record)
             kills = oom_kills(pod) if pod is not None else {}
             for signal in histories.keys() | kills.keys():
-                if not is_curable(signal, self._config):
+                if not is_curable(signal):
                     continue
                 evidence = self._evidence.get(group, signal).with_failure(kills.get(signal))
                 if (history := histories.get(signal)) is not None:
@@ -346,7 +346,7 @@ class RecoveryPart(Part):
             (record.id, self._group(record), prediction)
             for record in self.context.fleet.agents.values()
             if record.state == "alive" and not record.draining and record.report.insights is not None and record.instance not in skipped
-            for prediction in curable(_insights(record).predictions, self._config)
+            for prediction in curable(_insights(record).predictions)
         ]
         return list({row[1]: row for row in sorted(found, key=lambda row: -row[2].seconds_left)}.values())
 
@@ -373,7 +373,7 @@ class RecoveryPart(Part):
         if candidate is None:
             return
         self._considered_at[candidate.instance] = self.context.now()
-        predictions = (prediction, *curable(candidate.insights.predictions, self._config))
+        predictions = (prediction, *curable(candidate.insights.predictions))
         prediction = next((one for one in predictions if not self._missing_evidence(one, candidate, group)), prediction)
         recovery = Recovery(
             agent=agent,
@@ -439,7 +439,7 @@ class RecoveryPart(Part):
         record = self._instance(recovery)
         left_s = recovery.drained_until - self.context.wall()
         short_of, is_lasting = self._shortage(recovery)
-        if record is None or (record.report.insights is not None and not curable(_insights(record).predictions, self._config)):
+        if record is None or (record.report.insights is not None and not curable(_insights(record).predictions)):
             await self._end(recovery, "done", term)
         elif not self._applies_to(recovery.service) or self._config.mode != "drain":
             await self._end(recovery, "done", term, "back in service: the recovery settings changed")

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from agent.proxy.inference.core.prompt import Prompt
 from agent.proxy.inference.core.server_load import ServerLoad
 from agent.proxy.inference.core.speeds import SCALING_SAMPLES, PrefillModel, Signal, slowness
-from agent.proxy.routing.endpoint import Endpoint, hash_of
+from agent.proxy.routing.endpoint import DECAY_S, Endpoint, hash_of
 from agent.proxy.routing.predictive.cluster import Locality, PredictiveCluster
 from agent.proxy.routing.predictive.cost import RequestClass
 from agent.proxy.routing.predictive.estimator import REPORT_TTL_S, Mean
@@ -280,7 +280,7 @@ class Placement:
         caution = (QUEUEING_MIN + (1.0 - self._reuse) ** 4) * (1.0 if self._prompt.stream else WHOLE_QUEUEING)
         wait_s = AHEAD_COST * server.prefill_ahead_s(now) + server.slot_wait_s(placer.request_s.value, now)
         wait_s += caution * estimator.queueing(endpoint, stats)
-        if endpoint.setbacks and now - endpoint.setback_at < endpoint.decay_s:
+        if endpoint.setbacks and now - endpoint.setback_at < DECAY_S:
             wait_s += endpoint.ewma_s  # includes the failure penalty
         return server.slowness * stats.pressure * (placer.prefill.base_s + work_s) + PREFILL_COST * work_s + wait_s
 

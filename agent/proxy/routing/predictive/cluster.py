@@ -7,7 +7,7 @@ from agent.core.statuses import UpstreamStatus
 from agent.proxy.routing.balance import Chooser, Random, RingHash
 from agent.proxy.routing.cluster import SPILL_FACTOR, Cluster
 from agent.proxy.routing.config import Service
-from agent.proxy.routing.endpoint import Endpoint, EndpointSpec
+from agent.proxy.routing.endpoint import DECAY_S, Endpoint, EndpointSpec
 from agent.proxy.routing.predictive.cost import SAMPLES_MIN, RequestClass
 from agent.proxy.routing.predictive.estimator import REPORT_TTL_S, EndpointStats, Estimator, congestion_bin
 from agent.proxy.routing.predictive.load_report import RESOURCES, pressure
@@ -19,7 +19,7 @@ LOAD_SLACK: Final = 2.0
 """Requests allowed above the bound, so that chance does not break affinity under light load."""
 AFFINITY_PROBES: Final = 3
 STALE_ROUNDS: Final = 100
-"""An endpoint is measured again after it was passed over for `ewma_decay`, and for this many requests per endpoint."""
+"""An endpoint is measured again after it was passed over for DECAY_S, and for this many requests per endpoint."""
 
 
 class Locality:
@@ -249,7 +249,7 @@ class PredictiveCluster(Cluster):
             stats = self.estimator.stats[endpoint.address]
             if stats.report and now - stats.reported_at > REPORT_TTL_S:
                 stats.report, stats.pressure, stats.remote_load = {}, 1.0, 0.0
-            if now - stats.used_at > endpoint.decay_s and stats.used_sequence < stale_before and stats.waiting == 0:
+            if now - stats.used_at > DECAY_S and stats.used_sequence < stale_before and stats.waiting == 0:
                 endpoint.setbacks = 0
                 stats.relearn()
 

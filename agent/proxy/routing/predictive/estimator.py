@@ -8,7 +8,7 @@ from collections import deque
 from math import exp, log
 from typing import Final
 
-from agent.proxy.routing.endpoint import CANCELLED, LOCAL, OK, OVERLOADED, Endpoint
+from agent.proxy.routing.endpoint import CANCELLED, DECAY_S, LOCAL, OK, OVERLOADED, Endpoint
 from agent.proxy.routing.predictive.cost import GAIN, SAMPLES_MIN, CostTable, RequestClass, track_unloaded
 from agent.proxy.routing.predictive.load_report import pressure
 
@@ -118,7 +118,7 @@ class Estimator:
         stats = self.stats[endpoint.address]
         factor = stats.model_factor if stats.model_version > 0 else stats.pressure * endpoint.idle_load
         seconds = stats.slowness * request.first_byte_s * factor + self.queueing(endpoint, stats)
-        if endpoint.setbacks > 0 and now - endpoint.setback_at < endpoint.decay_s:
+        if endpoint.setbacks > 0 and now - endpoint.setback_at < DECAY_S:
             seconds += endpoint.ewma_s  # includes the failure penalty, so that failing fast attracts no traffic
         return seconds
 

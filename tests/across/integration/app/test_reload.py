@@ -113,11 +113,11 @@ def test_a_file_that_is_gone_changes_nothing_until_it_is_back() -> None:
 def test_restart_only_setting_rejects_the_whole_reload() -> None:
     with Upstream(response("one")) as one, Upstream(response("two")) as two, AgentProcess(config_of(one)) as agent:
         changed = {**agent.config, **config_of(two), "agent": {"id": "other"}, "cache": {"policy": "lru"}}
-        changed["listen"] = {**agent.config["listen"], "backlog": 7}
+        changed["listen"] = {**agent.config["listen"], "reuse_port": False}
         agent.path.write_text(yaml.safe_dump(changed))
         status, body = agent.call("/reload", {}, "POST")
         assert status == 409
-        for path in (b"agent.id", b"listen.backlog", b"cache.policy"):
+        for path in (b"agent.id", b"listen.reuse_port", b"cache.policy"):
             assert path + b": changing it needs a restart" in body
         assert b"services.web:" not in body
         assert agent.metric("pilotfish_config_reloads_total", result="refused") >= 1

@@ -49,4 +49,4 @@ def test_the_remedy_is_named(template, wrong, right, remedy):
 
 def test_a_file_for_a_pod_may_name_what_the_injector_adds():
     assert problems(AUTH % "services: [application, 'cart.shop:80']", is_complete=False) == []
-    assert problems("listen: {backlog: 100}\n" + AUTH % "services: [application]", is_complete=False) == []
+    assert problems("listen: {reuse_port: false}\n" + AUTH % "services: [application]", is_complete=False) == []

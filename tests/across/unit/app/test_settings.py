@@ -113,7 +113,7 @@ def test_unparsed_values_cause_no_false_conflicts() -> None:
         ("http: { connections_max: 1.5 }", "http.connections_max", "a whole number"),
         ("http: { connections_max: 99999999999 }", "http.connections_max", "at most 2147483647"),
         ("http: { head_bytes_max: 1 }", "http.head_bytes_max", "at least 256"),
-        ("http: { head_bytes_max: 1KiB, target_bytes_max: 2KiB }", "http.target_bytes_max", "at most http.head_bytes_max"),
+        ("http: { head_bytes_max: 2KiB, heads_bytes_max: 1KiB }", "http.heads_bytes_max", "at least http.head_bytes_max"),
         ("listen: { egress: '127.0.0.1:15001', admin: '127.0.0.1:15001' }", "listen.admin", "is taken by listen.egress"),
         ("listen: { egress: 'unix:relative' }", "listen.egress", "expected host:port"),
         ("listen: { egress: 'http://127.0.0.1:80' }", "listen.egress", "expected host:port"),

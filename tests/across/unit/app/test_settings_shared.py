@@ -134,11 +134,10 @@ def test_tier_errors_name_the_path() -> None:
         "tiers.l2.timeout": "found 60 s, expected 1 ms to 10 s",
         "tiers.l3.nodes": "found none, expected host:port of at least one",
     }
-    assert told("tiers: { l2: { nodes: ['a:1', 'b:1', 'b:1'], username: web, breaker: { backoff: 9s } } }") == {
+    assert told("tiers: { l2: { nodes: ['a:1', 'b:1', 'b:1'], username: web } }") == {
         "tiers.l2.nodes": "found 3, expected one; several are for mode: cluster or sentinel",
         "tiers.l2.nodes[2]": "'b:1' appears twice",
         "tiers.l2.username": "is set, but password_file is not",
-        "tiers.l2.breaker.backoff_max": "found 5 s, expected breaker.backoff (9 s) to 300 s",
     }
     assert set(told("tiers: { l2: { nodes: ['a:1'], mode: sentinel }, l3: { nodes: ['b:1'], mode: cluster, database: 1 } }")) == {
         "tiers.l2.master",

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from agent.proxy.cache.flight import WAITERS_MAX
 from tests.harness.proxy.caching_agent import Rig, answer
 from tests.harness.proxy.client import RawClient, Reply
 from tests.harness.proxy.upstream import Answer, Close, Received
@@ -19,7 +20,7 @@ HEAD = b"HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Length: 10\r\n\
 def rig() -> Iterator[Rig]:
     policies: dict[str, dict[str, object]] = {
         "web": {},
-        "few": {"waiters_max": 2},
+        "many": {},
         "brief": {"wait_timeout": "20ms"},
         "swr": {"stale_while_revalidate": "1h"},
     }
@@ -250,16 +251,16 @@ def test_waiter_for_another_variant_fetches_separately(rig: Rig) -> None:
 
 def test_waiter_count_is_bounded(rig: Rig) -> None:
     target, held = script_held(rig, HEAD + b"0123456789", then=(answer(body="own"),))
-    clients = [rig.client() for _ in range(4)]
-    before = collapsed(rig, "few")
-    ask(clients[0], target, host="few")
+    clients = [rig.client() for _ in range(WAITERS_MAX + 2)]
+    before = collapsed(rig, "many")
+    ask(clients[0], target, host="many")
     wait_for_requests(rig, target, 1)
-    for client in clients[1:3]:
-        ask(client, target, host="few")
-    wait_until(lambda: collapsed(rig, "few") == before + 2, "two to wait")
-    assert ask(clients[3], target, host="few").reply().body == b"own"
+    for client in clients[1:-1]:
+        ask(client, target, host="many")
+    wait_until(lambda: collapsed(rig, "many") == before + WAITERS_MAX, "the others to wait")
+    assert ask(clients[-1], target, host="many").reply().body == b"own"
     held.release(1)
-    assert [client.reply().body for client in clients[:3]] == [b"0123456789"] * 3
+    assert [client.reply().body for client in clients[:-1]] == [b"0123456789"] * (WAITERS_MAX + 1)
     for client in clients:
         client.close()
 

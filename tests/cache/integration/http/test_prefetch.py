@@ -16,6 +16,7 @@ import pytest
 
 from agent.cache.prefetch.samples import FEATURES
 from agent.ml.dependencies import missing
+from agent.proxy.cache.prefetch import IN_FLIGHT_MAX
 from tests.harness.agent import ROOT, AgentProcess
 from tests.harness.command import pilotfish
 from tests.harness.proxy.client import RawClient
@@ -214,18 +215,18 @@ def test_in_flight_prefetches_are_bounded() -> None:
         whole = answer(request)
         return (held.wait, whole) if request.header("sec-purpose") else whole
 
-    with Upstream(slow) as upstream, AgentProcess({"services": {"web": service(upstream, at_once=2)}}) as agent:
+    with Upstream(slow) as upstream, AgentProcess({"services": {"web": service(upstream)}}) as agent:
         visitor = Visitor(agent)
-        names = [f"/n{number}" for number in range(5)]
+        names = [f"/n{number}" for number in range(IN_FLIGHT_MAX + 3)]
         for name in names:
             teach(agent, visitor, f"{name}/from", name, "X-Visitor: t{number}")
         for name in names:
             purge(agent, "web", name)
         for name in names:
             visitor.get(f"{name}/from", "X-Visitor: new" + name)
-        wait_until(lambda: sum(len(ahead(upstream, name)) for name in names) == 2, "two to be under way")
+        wait_until(lambda: sum(len(ahead(upstream, name)) for name in names) == IN_FLIGHT_MAX, "the prefetches to be in flight")
         found = agent.get("/prefetch")["web"]
-        assert found["in_flight"] == 2
+        assert found["in_flight"] == IN_FLIGHT_MAX
         assert found["over_budget"] >= 3
         held.set()
         wait_until(lambda: agent.get("/prefetch")["web"]["in_flight"] == 0, "all to have come")

@@ -20,7 +20,7 @@ SPACES = {"catalogue": {"coherence": "ttl", "ttl": "10m"}}
 @pytest.fixture(scope="module")
 def mesh() -> Iterator[Mesh]:
     with RedisServer() as server:
-        objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}}
+        objects = {"namespaces": SPACES, "hot": {"rate": 20}}
         tiers = {"l2": {"nodes": [server.address], "timeout": "2s", "connect_timeout": "2s"}}
         with Mesh("a", "b", "c", objects=objects, tiers=tiers, api={"listen": "127.0.0.1:0"}) as running:
             running.wait_for(["a", "b", "c"], a="alive", b="alive", c="alive")
@@ -109,7 +109,7 @@ def test_hot_keys_reach_operators_and_the_slot_planner(mesh: Mesh) -> None:
 @pytest.mark.slow
 def test_hot_object_replicates_without_redis_after_an_owner_change() -> None:
     keys = [f"k{number}" for number in range(8)]
-    objects = {"namespaces": SPACES, "hot": {"rate": 20, "renew": "500ms"}, "coherence": {"gossip": False}}
+    objects = {"namespaces": SPACES, "hot": {"rate": 20}, "coherence": {"gossip": False}}
 
     def peers(name: str) -> dict[str, Any]:
         return {"peers": {"bind": f"{mesh.hosts[name]}:0", "timeout": "2s", "warm": {"enabled": False}}}

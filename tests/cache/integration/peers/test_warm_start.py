@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from agent.proxy.remote_cache.warmup import BYTES_MAX
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -49,7 +50,7 @@ def objects(agent: AgentProcess, method: str, target: str, body: bytes = b"") ->
 def test_warm_start_loads_hot_entries_before_readiness() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
     with Upstream(FRESH) as upstream:
-        mesh = seeded_by_first(upstream, "a", "b", "warm", "cold", "small", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
+        mesh = seeded_by_first(upstream, "a", "b", "warm", "cold", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             for name in ("a", "b"):
                 mesh.start(name)
@@ -61,8 +62,7 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
             for _ in range(4):
                 objects(mesh.agents["a"], "GET", "plain/hot")
             before = len(upstream.requests)
-            warms = {"enabled": True, "timeout": "20s", "peers_timeout": "20s"}
-            for name, warm in (("warm", warms), ("cold", {"enabled": False}), ("small", {**warms, "size": "10KiB"})):
+            for name, warm in (("warm", {"timeout": "60s"}), ("cold", {"enabled": False})):
                 mesh._peers = {"warm": warm}
                 ready(mesh.start(name))
             told = mesh.agents["warm"].get("/cluster/cache")["warm"]
@@ -72,8 +72,6 @@ def test_warm_start_loads_hot_entries_before_readiness() -> None:
             assert hits(mesh.agents["warm"]) == len(TARGETS)
             assert len(upstream.requests) == before, "peers had it all"
             assert hits(mesh.agents["cold"]) == 0
-            small = mesh.agents["small"].get("/cluster/cache")["warm"]
-            assert small["outcome"] == "full" and small["bytes"] <= 10 * 1024 and 0 < small["entries"] < 41
         finally:
             mesh.__exit__(None, None, None)
 
@@ -86,7 +84,7 @@ def test_large_responses_are_paginated() -> None:
             for _ in range(4):
                 for target in TARGETS:
                     get(mesh.agents["a"], target)
-            mesh._peers = {"warm": {"timeout": "20s", "peers_timeout": "20s"}}
+            mesh._peers = {"warm": {"timeout": "60s"}}
             ready(mesh.start("warm"))
             assert hits(mesh.agents["warm"]) == len(TARGETS)
         finally:
@@ -95,7 +93,7 @@ def test_large_responses_are_paginated() -> None:
 
 def test_responses_leave_warmup_budget_for_objects() -> None:
     spaces = {"plain": {"ttl": "10m", "coherence": "ttl"}}
-    with Upstream(response(b"x" * 100_000, headers=[("Cache-Control", "max-age=600")])) as upstream:
+    with Upstream(response(b"x" * (BYTES_MAX // 30), headers=[("Cache-Control", "max-age=600")])) as upstream:
         mesh = seeded_by_first(upstream, "a", "warm", api={"listen": "127.0.0.1:0"}, objects={"namespaces": spaces})
         try:
             mesh.start("a")
@@ -104,9 +102,10 @@ def test_responses_leave_warmup_budget_for_objects() -> None:
                 objects(mesh.agents["a"], "GET", "plain/hot")
                 for target in TARGETS:
                     get(mesh.agents["a"], target)
-            mesh._peers = {"warm": {"timeout": "20s", "peers_timeout": "20s", "size": "1MiB"}}
+            mesh._peers = {"warm": {"timeout": "60s"}}
             ready(mesh.start("warm"))
-            assert mesh.agents["warm"].get("/cluster/cache")["warm"]["outcome"] == "full"
+            warm = mesh.agents["warm"].get("/cluster/cache")["warm"]
+            assert warm["outcome"] == "full" and warm["bytes"] <= BYTES_MAX and 1 < warm["entries"] <= 31
             assert objects(mesh.agents["warm"], "GET", "plain/hot").header("Pilotfish-Cache") == "l1"
         finally:
             mesh.__exit__(None, None, None)
@@ -120,7 +119,7 @@ def test_readiness_reports_warmup_and_times_out() -> None:
             mesh.start("a")
             get(mesh.agents["a"], "/x")
             mesh.agents["a"].signal(signal.SIGSTOP)  # a member that answers nothing
-            mesh._peers = {"warm": {"timeout": "3s", "peers_timeout": "3s"}}
+            mesh._peers = {"warm": {"timeout": "9s"}}
             b = mesh.start("b")
             status, why = readiness(b)
             assert (status, why) == (503, "warming up: looking for peers")
@@ -151,7 +150,7 @@ def test_first_restarted_agent_warms_from_redis(cluster: dict[str, Any]) -> None
             get(last, "/once")
             wait_until(lambda: last.metric("pilotfish_remote_cache_writes_total", tier="l2", outcome="stored") == 41, "Redis to have it")
         if cluster:
-            config["cluster"]["peers"]["warm"] = {"timeout": "20s", "peers_timeout": "20s"}
+            config["cluster"]["peers"]["warm"] = {"timeout": "60s"}
         with AgentProcess(config) as first:
             ready(first)
             told = wait_until(lambda: first.event("warm"), "the log event")

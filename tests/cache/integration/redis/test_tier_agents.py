@@ -26,7 +26,7 @@ KEYS = 12
 
 
 def settings(cluster: RedisCluster, name: str) -> dict[str, Any]:
-    tier = {"mode": "cluster", "nodes": cluster.addresses, "timeout": "150ms", "breaker": {"backoff": "50ms", "backoff_max": "500ms"}}
+    tier = {"mode": "cluster", "nodes": cluster.addresses, "timeout": "150ms"}
     return {
         "agent": {"id": name},
         "services": {},

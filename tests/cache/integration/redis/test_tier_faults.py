@@ -11,9 +11,11 @@ import uvloop
 from prometheus_client.parser import text_string_to_metric_families
 
 from agent.app.reference import CATALOGUE
-from agent.cache.redis.breaker import CLOSED
-from agent.cache.redis.config import TierBreaker, TierConfig
+from agent.cache.redis.breaker import CLOSED, FAILURES_MAX
+from agent.cache.redis.client import IN_FLIGHT_MAX
+from agent.cache.redis.config import TierConfig
 from agent.cache.redis.interfaces import Found, TierError
+from agent.cache.redis.node import BUSY_CONNECTION, CONNECTIONS_MAX
 from agent.cache.redis.tier import RedisTier
 from agent.features.tiers.metrics import METRICS, tier_metrics
 from agent.framework.metrics import Families
@@ -108,7 +110,7 @@ def test_lease_calls_detect_failure_equally_fast(server: RedisServer, link: Slow
             waited += 1
             with contextlib.suppress(TierError):
                 await tier.get_or_lease(new_key(), 7, LONG_MS)
-        assert waited <= TierBreaker().failures and not tier.writable, "each failure counts for reads too"
+        assert waited <= FAILURES_MAX and not tier.writable, "each failure counts for reads too"
         await tier.close()
 
     uvloop.run(scenario())
@@ -299,17 +301,17 @@ def test_a_password_that_is_wrong_until_its_file_is_right(tmp_path: Path) -> Non
 
 def test_calls_beyond_the_cap_are_refused_at_once_and_connections_are_few(server: RedisServer, link: SlowLink) -> None:
     async def scenario() -> None:
-        tier = await started(settings_of(link.address, timeout=20.0, in_flight_max=100, connections_max=2))
+        tier = await started(settings_of(link.address, timeout=20.0))
         key = new_key()
         await tier.put(key, record(version(1)), LONG_MS)
         link.latency_s = 0.05
-        answers = await asyncio.gather(*[tier.get(key) for _ in range(150)], return_exceptions=True)
+        answers = await asyncio.gather(*[tier.get(key) for _ in range(IN_FLIGHT_MAX + 50)], return_exceptions=True)
         busy = [answer for answer in answers if isinstance(answer, TierError)]
         assert len(busy) == 50 and {error.reason for error in busy} == {"busy"}
-        assert answers.count(record(version(1))) == 100
+        assert answers.count(record(version(1))) == IN_FLIGHT_MAX
         for _ in range(5):
             await asyncio.gather(*[tier.get(key) for _ in range(100)])
-        assert tier.client.in_flight == 0 and link.open_count <= 2
+        assert tier.client.in_flight == 0 and link.open_count <= CONNECTIONS_MAX
         assert tier.client.node_pool.serving[0].reads.state == CLOSED, "what we refuse says nothing about Redis"
         families = Families(CATALOGUE)
         tier_metrics(families, [tier])
@@ -326,8 +328,8 @@ def test_a_call_that_is_cancelled_leaves_no_answer_to_the_next(server: RedisServ
     """As in redis-py issues 2624 and 2665: an abandoned reply must not reach the next caller."""
 
     async def scenario() -> None:
-        tier = await started(settings_of(link.address, timeout=20.0, connections_max=1))
-        keys = [new_key() for _ in range(50)]
+        tier = await started(settings_of(link.address, timeout=20.0))
+        keys = [new_key() for _ in range(BUSY_CONNECTION // 2)]  # few enough for one connection
         for at, key in enumerate(keys):
             await tier.put(key, record(version(1), b"%d" % at), LONG_MS)
         link.latency_s = 0.01

@@ -27,7 +27,7 @@ def test_tier_health_appears_in_metrics_status_and_log(tmp_path: Path) -> None:
     secret = tmp_path / "password"
     secret.write_text("s3cret-word")
     with RedisServer(password="s3cret-word") as server:
-        tier = {"nodes": [server.address], "password_file": str(secret), "timeout": "2s", "breaker": {"backoff": "50ms"}}
+        tier = {"nodes": [server.address], "password_file": str(secret), "timeout": "2s"}
         with AgentProcess({"tiers": {"l2": tier}}) as agent:
             wait_until(lambda: agent.get("/status")["tiers"][0]["nodes"][0]["connections"], "a connection")
             (row,) = agent.get("/status")["tiers"]

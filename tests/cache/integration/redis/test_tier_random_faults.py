@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import uvloop
 
-from agent.cache.redis.config import TierBreaker, TierConfig
+from agent.cache.redis.config import TierConfig
 from agent.cache.redis.interfaces import REASONS
 from tests.harness.net.slow_link import SlowLink
 from tests.harness.redis.servers import RedisServer
@@ -51,8 +51,7 @@ def test_random_faults_cause_no_wrong_reply_and_tier_recovers(seed: int) -> None
 
     async def scenario() -> None:
         with RedisServer() as server, SlowLink((server.host, server.port)) as link:
-            breaker = TierBreaker(backoff=0.02, backoff_max=0.2)
-            tier = await started(TierConfig(nodes=(link.address,), timeout=0.05, connect_timeout=0.1, breaker=breaker))
+            tier = await started(TierConfig(nodes=(link.address,), timeout=0.05, connect_timeout=0.1))
             async with Load(tier) as load:
                 ways = troubles(server, link, random)
                 for _ in range(TROUBLES):

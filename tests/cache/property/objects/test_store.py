@@ -3,6 +3,7 @@
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from msgspec.structs import replace
 
 from agent.cache.http.purge_watermarks import FLOORS_MAX
 from agent.cache.objects.core.config import NamespaceConfig
@@ -150,7 +151,7 @@ def test_quota_isolates_its_namespace() -> None:
 
 
 def test_value_is_load_time_times_type_weight() -> None:
-    part = ObjectStore(1 << 20).open("a", resolve(NamespaceConfig(data_type="session", weight=3.0)), "a")
+    part = ObjectStore(1 << 20).open("a", replace(resolve(NamespaceConfig(data_type="session")), weight=3.0), "a")
     for data_type, cost_ms, expected in (("session", 40, 120.0), ("session", 0, 3.0), ("ai_persona_state", 40, 160.0), ("unknown", 1, 3.0)):
         record = Record(first("eu", 1, "x"), b"", 0, 0, 0, data_type=data_type, cost_ms=cost_ms)
         assert eviction_cost(Item(part, b"k", record)) == expected

@@ -5,11 +5,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from agent.cache.redis.breaker import CLOSED, HALF_OPEN, OPEN, SPAN_S, Breaker
-from agent.cache.redis.config import TierBreaker
+from agent.cache.redis.breaker import BACKOFF_S, BACKOFF_S_MAX, CALLS_MIN, CLOSED, HALF_OPEN, OPEN, SPAN_S, TRIALS, Breaker
 from tests.harness.budget import examples
-
-CONFIG = TierBreaker()
 
 
 class AnyHistory(RuleBasedStateMachine):
@@ -19,7 +16,7 @@ class AnyHistory(RuleBasedStateMachine):
         super().__init__()
         self.now = 100.0
         self.draw = 0.5
-        self.breaker = Breaker(CONFIG, lambda: self.draw)
+        self.breaker = Breaker(lambda: self.draw)
         self.out: list[tuple[int, float, int]] = []
         self.changes = 0
 
@@ -34,7 +31,7 @@ class AnyHistory(RuleBasedStateMachine):
     @rule()
     def a_call_begins(self) -> None:
         ticket = self.breaker.admit()
-        assert (ticket == 0) == (self.breaker.state == OPEN or (self.breaker.state == HALF_OPEN and self.trials_out() >= CONFIG.trials))
+        assert (ticket == 0) == (self.breaker.state == OPEN or (self.breaker.state == HALF_OPEN and self.trials_out() >= TRIALS))
         if ticket:
             self.out.append((ticket, self.now, self.changes))
 
@@ -76,7 +73,7 @@ class AnyHistory(RuleBasedStateMachine):
         assert (before, self.breaker.state) in {(CLOSED, OPEN), (OPEN, HALF_OPEN), (HALF_OPEN, OPEN), (HALF_OPEN, CLOSED)}
         if self.breaker.state == OPEN:
             pause = self.breaker.until - self.now
-            assert CONFIG.backoff / 2 <= pause + 1e-9 and pause <= CONFIG.backoff_max
+            assert pause + 1e-9 >= BACKOFF_S / 2 and pause <= BACKOFF_S_MAX
 
     @invariant()
     def the_reason_is_there_while_it_is_not_closed(self) -> None:
@@ -88,7 +85,7 @@ TestAnyHistory.settings = settings(max_examples=examples(50))
 
 
 def closed() -> Breaker:
-    return Breaker(CONFIG, lambda: 0.5)
+    return Breaker(lambda: 0.5)
 
 
 @given(st.floats(0.02, 0.5), st.integers(1, 50), st.floats(0, 0.99))
@@ -106,10 +103,10 @@ def test_total_failure_opens_within_a_second(timeout_s: float, at_a_time: int, p
 
 @given(st.integers(2, 200), st.randoms(use_true_random=False))
 def test_half_failing_opens_in_any_order(calls_per_s: int, random) -> None:  # type: ignore[no-untyped-def]
-    """Within one second of failures, at more than `calls_min` calls per second."""
+    """Within one second of failures, at more than CALLS_MIN calls per second."""
     breaker = closed()
     now = 100.0
-    calls = 2 * CONFIG.calls_min + calls_per_s
+    calls = 2 * CALLS_MIN + calls_per_s
     outcomes = [True, False] * (calls // 2)
     random.shuffle(outcomes)
     for good in outcomes:
@@ -158,7 +155,7 @@ def test_one_failure_is_suspect_and_two_separate_ones_open() -> None:
 
 @pytest.mark.parametrize("closed_for_s", [0.0, 1.0, 100.0])
 def test_backoff_grows_and_resets_after_recovery(closed_for_s: float) -> None:
-    breaker = Breaker(CONFIG, lambda: 1 - 1e-12)
+    breaker = Breaker(lambda: 1 - 1e-12)
     now = 100.0
     pauses = []
     for _ in range(6):
@@ -169,14 +166,14 @@ def test_backoff_grows_and_resets_after_recovery(closed_for_s: float) -> None:
             breaker.record_probe(now, now, None)
         now += closed_for_s
     grows = [0.25, 0.5, 1.0, 2.0, 4.0, 5.0]
-    assert pauses == (grows if closed_for_s < CONFIG.backoff_max else [0.25] * 6)
+    assert pauses == (grows if closed_for_s < BACKOFF_S_MAX else [0.25] * 6)
 
 
 def test_recovery_is_jittered_across_agents() -> None:
     drawn = iter([at / 100 for at in range(100)])
     until = []
     for _ in range(100):
-        breaker = Breaker(CONFIG, lambda: next(drawn))
+        breaker = Breaker(lambda: next(drawn))
         breaker.trip(100.0, "gone")
         until.append(breaker.until)
-    assert len({round(at, 4) for at in until}) == 100 and max(until) - min(until) > CONFIG.backoff / 3
+    assert len({round(at, 4) for at in until}) == 100 and max(until) - min(until) > BACKOFF_S / 3

@@ -13,7 +13,7 @@ from agent.cache.http.outbox import BURST, QUEUE_MAX
 from agent.cache.objects.coherence import NEW_AGENT_S, Coherence
 from agent.cache.objects.core import invalidation
 from agent.cache.objects.core import record as records
-from agent.cache.objects.core.config import NamespaceConfig
+from agent.cache.objects.core.config import CoherenceConfig, NamespaceConfig
 from agent.cache.objects.core.invalidation import OBJECT, OBJECTS, Invalidation
 from agent.cache.objects.core.store import name_of
 from agent.cache.objects.core.version import first
@@ -352,7 +352,12 @@ def test_missing_dependency_is_rejected() -> None:
         ("objects.default.coherence", "found linearizable, which needs `consensus`"),
         ("objects.namespaces.n.coherence", "found linearizable, which needs `consensus`"),
     ]
-    assert [path for path, _ in _problems(coherence={"beat": "1s", "horizon": "1s"})] == ["objects.coherence.beat"]
+    assert [path for path, _ in _problems(coherence={"horizon": "0s"})] == ["objects.coherence.horizon"]
+
+
+def test_short_horizons_shorten_the_heartbeat() -> None:
+    configs = (CoherenceConfig(), CoherenceConfig(horizon=60), CoherenceConfig(horizon=1), CoherenceConfig(region_horizon=0.5))
+    assert [config.beat_s for config in configs] == [0.5, 0.5, 0.25, 0.125]
 
 
 def run_ahead(agent: ObjectService, rig: ObjectsRig, seconds: float) -> None:

@@ -11,7 +11,7 @@ objects:
   size: 128MiB
   namespaces:
     profiles: {data_type: user_profile, ttl: 5m, stale: 1m, write: behind, coherence: invalidate, quota: 16MiB, compress_above: 4KiB}
-    pages: {data_type: static, affinity: eu, weight: 2}
+    pages: {data_type: static, affinity: eu}
   default: {ttl: 1m}
   strict: false
 """
@@ -32,7 +32,6 @@ objects:
         ("{namespaces: {'a b': {}}}", "objects.namespaces.a b"),
         ("{namespaces: {http.web: {}}}", "objects.namespaces.http.web"),
         ("{namespaces: {a: {ttl: 500d}}}", "objects.namespaces.a.ttl"),
-        ("{namespaces: {a: {weight: 0}}}", "objects.namespaces.a.weight"),
         ("{namespaces: {a: {affinity: " + "x" * 65 + "}}}", "objects.namespaces.a.affinity"),
         ("{namespaces: {a: {coherence: linearizable, write: behind}}}", "objects.namespaces.a.write"),
     ],

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from agent.cache.objects.core.config import NamespaceConfig
+from agent.cache.objects.filling import WAITERS_MAX
 from agent.cache.objects.interfaces import Refused
 from agent.cache.objects.service import ObjectService
 from tests.harness.objects.services import ObjectsRig, PutRequest, space
@@ -164,12 +165,13 @@ def test_a_waiter_that_goes_away_leaves_nothing_behind(make: Make) -> None:
 
 
 def test_waiters_are_bounded(make: Make) -> None:
-    rig = make(l2=False, l3=False, waiters_max=2)
+    rig = make(l2=False, l3=False)
     a = rig.agent()
     ask(rig, a)
-    two = [rig.do(a.get_or_lease(space(rig), b"k", wait_s=60.0)) for _ in range(2)]
+    waiters = [a.loop.create_task(a.get_or_lease(space(rig), b"k", wait_s=60.0)) for _ in range(WAITERS_MAX)]
     assert ask(rig, a, wait_s=60.0).left_ms > 0
-    for each in two:
+    assert a.filler.waiting == WAITERS_MAX
+    for each in waiters:
         each.cancel()
 
 

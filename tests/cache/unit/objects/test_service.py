@@ -10,6 +10,8 @@ from agent.cache.objects.core import record as records
 from agent.cache.objects.core.config import NamespaceConfig
 from agent.cache.objects.core.record import ZSTD
 from agent.cache.objects.interfaces import Refused
+from agent.cache.objects.reading import PROMOTE_AFTER
+from agent.cache.objects.service import UNCONFIGURED_NAMESPACES_MAX
 from agent.cache.redis.interfaces import Key
 from tests.harness.objects.services import ObjectsRig, space
 
@@ -43,7 +45,7 @@ def test_write_through_is_visible_across_regions(make: Make) -> None:
 
 
 def test_frequent_l3_hit_is_promoted_to_l2(make: Make) -> None:
-    rig = make(promote_after=2)
+    rig = make()
     rig.put(rig.agent("a"), b"k", b"v")
     one, two, three = (rig.agent(name, "us") for name in ("one", "two", "three"))
     assert rig.get(one, b"k")[0] == "l3"
@@ -54,7 +56,7 @@ def test_frequent_l3_hit_is_promoted_to_l2(make: Make) -> None:
 
 
 def test_popular_evicted_object_is_demoted_to_l2(make: Make) -> None:
-    rig = make(promote_after=2, size=64_000, policy="lru")
+    rig = make(size=64_000, policy="lru")
     rig.put(rig.agent("a"), b"k", bytes(20_000))
     one = rig.agent("one", "us")
     assert [rig.get(one, b"k")[0] for _ in range(4)] == ["l3", "l1", "l1", "l1"]
@@ -225,13 +227,16 @@ def test_a_value_that_is_too_large_for_one_agent_stays_for_the_others(make: Make
 
 
 def test_tier_selection(make: Make) -> None:
-    rig = make(promote_after=1)
+    rig = make()
     a, b, far = rig.agent("a"), rig.agent("b"), rig.agent("far", "us")
     assert rig.put(a, b"here", b"v", affinity="local").stored == ("l1", "l2")
     assert rig.get(b, b"here")[0] == "l2" and rig.get(far, b"here")[0] == "miss"
     assert rig.put(a, b"home", b"v", affinity="eu").stored == ("l1", "l2", "l3")
     assert rig.put(far, b"home", b"w", affinity="eu").stored == ("l1", "l3")
-    assert rig.get(rig.agent("far2", "us"), b"home") == ("l3", b"w")
+    far2 = rig.agent("far2", "us")
+    for _ in range(PROMOTE_AFTER):
+        far2.invalidate("n", b"home")
+        assert rig.get(far2, b"home") == ("l3", b"w")
     assert records.decode(rig.run(rig.l2["us"].get(Key("n", b"home")))).floor  # no copy where it does not belong
     assert rig.put(rig.agent("c", "local"), b"here", b"v", affinity="local").stored == ("l1", "l2")  # a region's default name
 
@@ -289,11 +294,12 @@ def test_concurrent_reads_of_a_key_are_coalesced(make: Make) -> None:
 
 
 def test_namespaces_are_bounded_or_named(make: Make) -> None:
-    rig = make(namespaces={"n": NamespaceConfig()}, namespaces_max=1)
+    rig = make(namespaces={"n": NamespaceConfig()})
     a = rig.agent()
-    assert a.open("other").label == "other" and a.open("n").label == "n"
+    assert {a.open(f"other-{number}").label for number in range(UNCONFIGURED_NAMESPACES_MAX)} == {"other"}
+    assert a.open("n").label == "n"
     with pytest.raises(Refused) as refused:
-        a.open("third")
+        a.open("one-more")
     assert refused.value.code == "full"
     strict = make(namespaces={"n": NamespaceConfig()}, strict=True).agent()
     with pytest.raises(Refused) as refused:

@@ -11,6 +11,7 @@ from agent.cache.objects.core.config import CoherenceConfig, NamespaceConfig
 from agent.cache.objects.core.guards import Guards, PendingRead, TrackingToken
 from agent.cache.objects.core.version import first, succeed
 from agent.cache.objects.interfaces import Refused
+from agent.cache.objects.reading import PROMOTE_AFTER
 from agent.cache.redis.interfaces import ABSENT, Key
 from tests.harness.objects.floors import FakeVersionOracle
 from tests.harness.objects.services import ObjectsRig, space
@@ -48,11 +49,13 @@ def test_compare_and_set_with_a_tier_that_does_not_answer_is_refused(make: Make)
 
 
 def test_only_one_region_replaces_a_version(make: Make) -> None:
-    rig = make(promote_after=1)
+    rig = make()
     eu, us = rig.agent("a", "eu"), rig.agent("b", "us")
     version = rig.put(eu, b"k", b"old").version
-    assert rig.get(us, b"k") == ("l3", b"old")
-    rig.run(asyncio.sleep(0))  # the copy reaches this region's L2
+    for _ in range(PROMOTE_AFTER):
+        us.invalidate("n", b"k")
+        assert rig.get(us, b"k") == ("l3", b"old")
+    assert rig.get(rig.agent("c", "us"), b"k") == ("l2", b"old")
     assert rig.put(eu, b"k", b"eu", expect=version).stored == ("l1", "l2", "l3")
     rig.now += 1
     with pytest.raises(Refused) as refused:

@@ -35,7 +35,7 @@ def test_valid_settings_are_accepted() -> None:
         ({"bind": "0.0.0.0:7947"}, "which is cluster.wan.bind's"),
         ({"bind": "0.0.0.0:7946"}, "which is cluster.bind's"),
         ({"timing": HierarchyTiming(election=0.5)}, "hierarchy.timing.election: found 0.5 s, expected at least 5 heartbeats (1.25 s)"),
-        ({"timing": HierarchyTiming(sync=0.0)}, "hierarchy.timing: found a heartbeat or sync of 0 s"),
+        ({"timing": HierarchyTiming(heartbeat=0.0)}, "hierarchy.timing: found a heartbeat of 0 s"),
     ],
 )
 def test_invalid_settings_report_the_expected_value(said: dict[str, Any], told: str) -> None:

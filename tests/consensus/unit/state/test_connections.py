@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from agent.runtime.api.plan import CallPlan
+from agent.runtime.api.server import PIPELINE_MAX
 from tests.harness.state.threaded_api import StateRig, ask, request, state_rig
 from tests.harness.wait import wait_until
 
@@ -42,14 +43,14 @@ def test_pending_response_delays_later_ones(rig: StateRig) -> None:
 
 
 def test_requests_beyond_the_pipelines_bound_wait_unread() -> None:
-    with state_rig(pipeline_max=4) as rig, rig.client() as client:
+    with state_rig() as rig, rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"v")
         rig.run(rig.service.hold)
-        client.send(request("PUT", "/v1/kv/k", b"w") * 20)
-        wait_until(lambda: rig.run(lambda: [len(one.calls) for one in rig.server.connections]) == [4], "four requests")
+        client.send(request("PUT", "/v1/kv/k", b"w") * (PIPELINE_MAX + 16))
+        wait_until(lambda: rig.run(lambda: [len(one.calls) for one in rig.server.connections]) == [PIPELINE_MAX], "a full pipeline")
         rig.run(rig.service.release)
-        versions = [json.loads(client.reply().body)["version"] for _ in range(20)]
-        assert versions == list(range(2, 22))
+        versions = [json.loads(client.reply().body)["version"] for _ in range(PIPELINE_MAX + 16)]
+        assert versions == list(range(2, PIPELINE_MAX + 18))
 
 
 def test_request_can_arrive_byte_by_byte(rig: StateRig) -> None:
@@ -166,7 +167,8 @@ def test_incomplete_request_times_out() -> None:
 
 
 def test_an_idle_connection_is_closed() -> None:
-    with state_rig(keep_alive=0.2) as rig, rig.client() as client:
+    with state_rig() as rig, rig.client() as client:
+        rig.server.keep_alive_s = 0.2
         assert ask(client, "GET", "/v1/status").status == 200
         assert client.rest() == b""
 

@@ -86,7 +86,7 @@ def test_where_no_session_can_be_opened_the_commands_are_refused(rig: StateRig) 
 def test_in_flight_numbers_stay_within_the_window(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.consensus.state.writes.WINDOW", 4)
     monkeypatch.setattr("agent.consensus.state.writes.PARKED_MAX", 3)
-    with state_rig(pipeline_max=100) as rig, rig.client() as client:
+    with state_rig() as rig, rig.client() as client:
         ask(client, "PUT", "/v1/kv/k", b"")
         rig.run(rig.service.hold)
         client.send(request("PUT", "/v1/kv/k", b"") * 9)

@@ -132,7 +132,7 @@ def test_many_large_events_come_in_pages_and_to_agents_without_a_copy_as_well(ri
 
 
 def test_stalled_reader_resumes_or_learns_of_compaction() -> None:
-    with state_rig(Limits(history_events=20), watch_buffer=65_536) as rig:
+    with state_rig(Limits(history_events=20)) as rig:
         slow = Watcher(rig, "/v1/watch?prefix=")
         fine = Watcher(rig, "/v1/watch?prefix=&values=false")
         slow.next(), fine.next()
@@ -188,7 +188,7 @@ def test_non_replica_bounds_buffering_for_a_stalled_reader(rig: StateRig) -> Non
 
 
 def test_stalled_reader_is_disconnected() -> None:
-    with state_rig(watch_stall=0.2, watch_buffer=65_536) as rig:
+    with state_rig(watch_stall=0.2) as rig:
         watcher = Watcher(rig, "/v1/watch")
         watcher.next()
         with rig.client() as client:

@@ -222,7 +222,7 @@ def test_a_failed_recovery_returns_the_instance_to_service(stack, tmp_path, caus
         if cause == "lost coordinator":
             head.kill()
         else:
-            reaches(head, "failed", "utilization_max" if cause == "overload" else "timed out")
+            reaches(head, "failed", "80% utilization" if cause == "overload" else "timed out")
             shards.settled("a", "b")
         wait_until(lambda: victim.event("retirement undone") and in_service(mesh), "the instance to return")
     assert not traffic.failed

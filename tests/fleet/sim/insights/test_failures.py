@@ -112,7 +112,7 @@ PAIR = [replica("a"), replica("b")]
     [
         (PAIR, [past("dry_run")] * 9 + [past("failed", at=0)], ""),
         (PAIR[:1], [], "last available"),
-        ([replica(name, 0.6) for name in "abc"], [], "utilization_max"),
+        ([replica(name, 0.6) for name in "abc"], [], "80% utilization"),
         ([replica(name, None) for name in "abc"], [], "unknown"),
         ([*PAIR, replica("c", available=False)], [], "unavailable_max"),
         ([*PAIR, replica("c", predictions=(Prediction("queue", 1, 1, 1, ""),))], [], "saturate"),
@@ -228,8 +228,8 @@ def test_a_voter_counts_both_voter_sets_of_an_unfinished_change(me, known, appli
 def test_a_lost_replica_or_more_load_is_a_shortage():
     recovery = replace(past("draining"), load=0.9)
     assert not shortage(recovery, PAIR, RecoveryConfig())
-    assert "utilization_max" in shortage(recovery, PAIR[:1], RecoveryConfig())
-    assert "utilization_max" in shortage(recovery, [replica(name, 0.9) for name in "ab"], RecoveryConfig())
+    assert "80% utilization" in shortage(recovery, PAIR[:1], RecoveryConfig())
+    assert "80% utilization" in shortage(recovery, [replica(name, 0.9) for name in "ab"], RecoveryConfig())
 
 
 def test_only_futile_retries_are_a_storm():

@@ -37,7 +37,6 @@ def agent(upstream):
         "aging": {"limits": {"connection_age_max": "100ms"}},
         "ageless": {"limits": {"connection_age_max": 0}},
         "cached": {"cache": {"enabled": True}},
-        "paced": {"cache": {"enabled": True, "release_max": 2}},
     }
     services = {name: {"hosts": [name], "endpoints": [upstream.address], **more} for name, more in options.items()}
     with AgentProcess({"services": services, "egress": {"unmatched": "pass"}}) as process:
@@ -159,8 +158,7 @@ def test_early_413_reaches_the_uploader(agent):
             assert (reply.status, reply.body) == (413, b"too large")
 
 
-@pytest.mark.parametrize(("service", "released"), [("cached", 40), ("paced", 2)])
-def test_waiters_for_a_private_response_are_released(agent, upstream, service, released):
+def test_waiters_for_a_private_response_are_released(agent, upstream):
     gates = {"first": threading.Event(), "other": threading.Event()}
     private = response(headers=[("Cache-Control", "private")])
     upstream.handler = lambda request: [lambda: gates[request.header("x-user")].wait(60), private]
@@ -168,15 +166,13 @@ def test_waiters_for_a_private_response_are_released(agent, upstream, service, r
     with ExitStack() as stack:
 
         def send(user):
-            return stack.enter_context(RawClient(agent.egress)).send(
-                f"GET / HTTP/1.1\r\nHost: {service}\r\nX-User: {user}\r\n\r\n".encode()
-            )
+            return stack.enter_context(RawClient(agent.egress)).send(f"GET / HTTP/1.1\r\nHost: cached\r\nX-User: {user}\r\n\r\n".encode())
 
         clients = [send("first")]
         wait_until(lambda: upstream.requests, "the first request")
         clients += [send("other") for _ in range(40)]
-        wait_until(lambda: agent.metric("pilotfish_cache_collapsed_total", service=service) == 40, "the others to wait")
+        wait_until(lambda: agent.metric("pilotfish_cache_collapsed_total", service="cached") == 40, "the others to wait")
         gates["first"].set()
-        wait_until(lambda: len(upstream.requests) == 1 + released, "the released requests")
+        wait_until(lambda: len(upstream.requests) == 1 + 40, "the released requests")
         gates["other"].set()
         assert {client.reply().status for client in clients} == {200}

@@ -141,11 +141,11 @@ def test_consecutive_failures_eject(status: int, outlier: dict[str, int]) -> Non
 
 def test_repeated_ejections_last_longer() -> None:
     with Upstream(lambda _: response("broken", 500)) as bad, Upstream(response("good")) as good:
-        outlier = {"consecutive_5xx": 2, "ejection_base": "100ms", "ejection_max": "250ms"}
+        outlier = {"consecutive_5xx": 2, "ejection_base": "100ms"}
         config = service(bad, good, balance={"policy": "round_robin"}, outlier=outlier, breaker={"enabled": False})
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             wait_until(lambda: client.get("/") and len(events(agent, "ejected")) >= 4, "four ejections")
-            assert [event["seconds"] for event in events(agent, "ejected")][:4] == [0.1, 0.2, 0.25, 0.25]
+            assert [event["seconds"] for event in events(agent, "ejected")][:4] == pytest.approx([0.1, 0.2, 0.3, 0.4])
             assert len(events(agent, "returned")) >= 3
 
 
@@ -174,7 +174,6 @@ def test_success_rate_and_latency_eject() -> None:
     fleet = [Upstream(response("good")) for _ in range(6)]
     outlier = {
         "interval": "1s",
-        "success_rate_hosts_min": 5,
         "success_rate_requests_min": 3,
         "latency_factor": 4,
         "ejected_share_max": "50%",

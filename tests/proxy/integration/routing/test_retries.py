@@ -183,7 +183,7 @@ def test_zero_budget_allows_no_retries() -> None:
 
 
 def hedging(*addresses: str, **retries: Any) -> dict[str, Any]:
-    return service(*addresses, hedge={"enabled": True, "percentile": 0.9, "delay_min": "20ms"}, retries=retries)
+    return service(*addresses, hedge={"enabled": True, "percentile": 0.9}, retries=retries)
 
 
 def test_a_slow_read_is_hedged_and_a_write_is_not() -> None:

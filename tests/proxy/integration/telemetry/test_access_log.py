@@ -7,9 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from agent.proxy.config import AccessLog
 from agent.proxy.sink import Failure
-from agent.proxy.telemetry.access_log import AccessLogger
+from agent.proxy.telemetry.access_log import BATCH_LINES, QUEUED_LINES_MAX, AccessLogger
 from tests.harness.agent import AgentProcess
 from tests.harness.proxy.client import RawClient
 from tests.harness.proxy.upstream import Upstream, response
@@ -100,12 +102,13 @@ def test_full_disk_drops_lines_not_requests() -> None:
         assert "No space left" in wait_until(lambda: agent.event("access log cannot be written"), "the log to say it")["error"]
 
 
+@pytest.mark.slow
 def test_a_full_queue_drops_lines_and_counts_them(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)  # opening it blocks the writer until somebody reads
-    with Upstream(response("hello")) as upstream, AgentProcess(config_of(upstream, pipe, queue_max=5)) as agent:
+    with Upstream(response("hello")) as upstream, AgentProcess(config_of(upstream, pipe)) as agent:
         with RawClient(agent.egress) as client:
-            for number in range(20):
+            for number in range(QUEUED_LINES_MAX + BATCH_LINES + 14):
                 assert client.get(f"/{number}", "web").status == 200
         wait_until(lambda: agent.metric("pilotfish_access_log_lines_total", result="dropped") >= 14, "the dropped lines to be counted")
         told = wait_until(lambda: agent.event("access log cannot be written"), "the agent's log to say so")

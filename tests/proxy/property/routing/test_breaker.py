@@ -6,11 +6,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from agent.core.breaker import CLOSED, HALF_OPEN, OPEN, SLOTS, CircuitBreaker
+from agent.core.breaker import CLOSED, HALF_OPEN, OPEN, SLOTS, SLOW_SHARE, CircuitBreaker
 from agent.core.breaker_config import Breaker
 from tests.harness.budget import examples
 
-CONFIG = Breaker(window=10.0, requests_min=4, error_rate=0.5, slow_call=1.0, slow_rate=0.75, open_for=5.0, probes=2)
+CONFIG = Breaker(window=10.0, requests_min=4, error_rate=0.4, slow_call=1.0, open_for=5.0, probes=2)
 
 
 @dataclass
@@ -48,7 +48,7 @@ class Model:
             failed = sum(1 for call in self.calls if not call[1])
             slowed = sum(1 for call in self.calls if call[2])
             if count >= CONFIG.requests_min and (
-                ((not ok or slow) and failed >= CONFIG.error_rate * count) or (slow and slowed >= CONFIG.slow_rate * count)
+                ((not ok or slow) and failed >= CONFIG.error_rate * count) or (slow and slowed >= SLOW_SHARE * count)
             ):
                 self._open(now)
 

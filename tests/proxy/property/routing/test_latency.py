@@ -36,7 +36,7 @@ def test_percentile_needs_enough_recent_samples() -> None:
 
 
 def test_hedge_delay_is_the_percentile_with_a_minimum() -> None:
-    cluster = Cluster("web", Service(hedge=Hedge(enabled=True, percentile=0.9, delay_min=0.005)), "", 1)
+    cluster = Cluster("web", Service(hedge=Hedge(enabled=True, percentile=0.9)), "", 1)
     assert cluster.hedge_delay(0.0) == 0.0
     for _ in range(40):
         cluster.admit(1.0, 5)

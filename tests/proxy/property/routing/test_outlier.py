@@ -10,7 +10,7 @@ from agent.core.breaker_config import Breaker
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.routing.config import Balance, Outlier
 from agent.proxy.routing.endpoint import Endpoint
-from agent.proxy.routing.endpoint_set import BURST_FAILURES_MAX
+from agent.proxy.routing.endpoint_set import BURST_FAILURES_MAX, EJECTION_MAX_S
 from tests.harness.budget import examples
 from tests.proxy.unit.routing.support import cluster_of
 
@@ -25,7 +25,7 @@ OUTCOMES = [outcome.OK, outcome.SERVER_ERROR, outcome.GATEWAY_ERROR, outcome.CON
     st.lists(st.tuples(st.integers(0, 39), st.sampled_from(OUTCOMES), st.integers(1, 6), st.sampled_from([0.0, 1.0, 20.0])), max_size=60),
 )
 def test_ejections_never_exceed_the_cap(count: int, cap: float, steps: list[tuple[int, int, int, float]]) -> None:
-    config = Outlier(consecutive_5xx=3, consecutive_gateway=3, ejected_share_max=cap, success_rate_requests_min=5, success_rate_hosts_min=2)
+    config = Outlier(consecutive_5xx=3, consecutive_gateway=3, ejected_share_max=cap, success_rate_requests_min=5)
     cluster = cluster_of(count, outlier=config, breaker=NO_BREAKER)
     now = 1.0
     for which, result, times, seconds in steps:
@@ -38,7 +38,7 @@ def test_ejections_never_exceed_the_cap(count: int, cap: float, steps: list[tupl
         assert cluster.pick(now) is not None
         out = [one for one in cluster.endpoints if one.ejected_until > now]
         assert len(out) <= max(1, int(count * cap))
-        assert all(one.ejected_until - now <= config.ejection_max for one in out)
+        assert all(one.ejected_until - now <= EJECTION_MAX_S for one in out)
         assert cluster.panic or not any(one.usable for one in out)
 
 
@@ -82,6 +82,12 @@ def test_good_behaviour_makes_the_next_ejection_shorter() -> None:
     for second in range(0, 21, 10):
         cluster.tick(float(second))
     assert bad.ejections == 0
+
+
+@pytest.mark.parametrize(("base_s", "expected"), [(120.0, [120, 240, 300, 300]), (600.0, [600] * 4)])
+def test_repeated_ejections_grow_to_five_minutes(base_s: float, expected: list[int]) -> None:
+    cluster = cluster_of(2, outlier=Outlier(ejection_base=base_s))
+    assert [cluster.outlier.eject(cluster.endpoints[0], 0.0) for _ in range(4)] == expected
 
 
 def test_success_rate_and_latency_outliers_are_detected() -> None:

@@ -34,17 +34,17 @@ def test_slow_endpoint_hurts_a_latency_blind_policy() -> None:
 
 
 def test_the_slow_endpoint_gets_its_share_again_when_it_recovers() -> None:
-    world = World(10, 5, balance=Balance(ewma_decay=2.0), **ALONE)
-    world.load(rate=1500.0, until=60.0)
+    world = World(10, 5, **ALONE)
+    world.load(rate=1500.0, until=100.0)
     server = world.servers["10.0.0.3:80"]
     world.run(10.0)
     server.mean_s *= 10
     world.run(30.0)
     while_slow = server.tries
     server.mean_s /= 10
-    world.run(50.0)
+    world.run(90.0)
     before = server.tries
-    world.run(60.0)
+    world.run(100.0)
     assert server.tries - before > 0.7 * 1500  # of a fair share in ten seconds
     assert while_slow < 1500 + 0.3 * 20 * 150
 

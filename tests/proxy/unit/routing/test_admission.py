@@ -277,7 +277,7 @@ def test_only_settings_impose_a_limit_without_evidence(settings, is_configured, 
     assert (limit.gradient is not None, limit.enforced) == (is_configured, is_enforced)
 
 
-@pytest.mark.parametrize(("settings", "kept"), [({}, 4), ({"window": 1.0}, 4096), ({"limit_max": 300}, 300)])
+@pytest.mark.parametrize(("settings", "kept"), [({}, 4), ({"queue_timeout": 1.0}, 4096), ({"limit_max": 300}, 300)])
 def test_a_reload_keeps_the_evidence_only_with_the_same_settings(settings, kept):
     old = after_healthy_traffic()
     time_out(old)

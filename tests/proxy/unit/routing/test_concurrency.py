@@ -3,7 +3,7 @@
 from agent.proxy.routing.admission import ADMITTED
 from agent.proxy.routing.concurrency import ConcurrencyLimit
 from agent.proxy.routing.config import Concurrency
-from agent.proxy.routing.gradient import GradientLimit
+from agent.proxy.routing.gradient import REMEASURE_S, WINDOW_S, GradientLimit
 
 TIGHT = Concurrency(limit_min=4, limit_max=2000, slack=0.0, tolerance=1.5)
 
@@ -26,7 +26,7 @@ class Workers:
             self.latency_s = self.base_s * max(1.0, under_way / self.workers)
             for number in range(20):
                 self.limit.record(self.latency_s * (0.98 + 0.002 * number), under_way)
-            self.now += self.limit.config.window
+            self.now += WINDOW_S
             self.limit.tick(self.now)
         return self.limit.limit
 
@@ -41,7 +41,7 @@ def test_limit_converges_to_the_knee_from_above() -> None:
 
 def test_an_agent_that_starts_into_overload_finds_the_knee_too() -> None:
     service = Workers(TIGHT, workers=50, base_s=0.02)
-    assert service.run(20 * TIGHT.rtt_window, offered=5000) <= 2 * 50
+    assert service.run(20 * REMEASURE_S, offered=5000) <= 2 * 50
 
 
 def test_limit_grows_only_when_used() -> None:
@@ -52,10 +52,10 @@ def test_limit_grows_only_when_used() -> None:
 
 
 def test_sustained_overload_does_not_become_the_baseline() -> None:
-    """Ten times `rtt_window` of a full queue: a limit that measured its shortest latency in it would drift up each minute."""
+    """Ten times REMEASURE_S of a full queue: a limit that measured its shortest latency in it would drift up each minute."""
     service = Workers(TIGHT, workers=50, base_s=0.02)
     service.run(2.0, offered=10)
-    assert service.run(10 * TIGHT.rtt_window, offered=5000) <= 2 * 50
+    assert service.run(10 * REMEASURE_S, offered=5000) <= 2 * 50
 
 
 def test_limit_recovers_with_the_service() -> None:
@@ -75,7 +75,7 @@ def test_baseline_adapts_to_a_slower_service() -> None:
     service.run(30.0, offered=5000)
     service.base_s = 0.2
     assert service.run(10.0, offered=5000) < TIGHT.limit_min + 1
-    service.run(2 * TIGHT.rtt_window, offered=5000)
+    service.run(2 * REMEASURE_S, offered=5000)
     assert service.limit.shortest_s > 0.1
     assert 50 <= service.run(60.0, offered=5000) <= 2 * 50
 
@@ -108,7 +108,7 @@ def test_mixed_latency_is_not_queueing() -> None:
 
 
 def test_load_independent_latency_is_not_queueing() -> None:
-    """All requests become slow at any concurrency. Shedding must last seconds at most, not a whole `rtt_window`."""
+    """All requests become slow at any concurrency. Shedding must last seconds at most, not a whole REMEASURE_S."""
     limit = GradientLimit(Concurrency())
     refused = 0
     for window in range(240):

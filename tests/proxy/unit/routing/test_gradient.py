@@ -5,7 +5,7 @@ from math import inf
 import pytest
 
 from agent.proxy.routing.config import Concurrency
-from agent.proxy.routing.gradient import GradientLimit, OverloadDetector
+from agent.proxy.routing.gradient import WINDOW_S, GradientLimit, OverloadDetector
 
 USUAL_S = 0.25
 
@@ -132,12 +132,12 @@ def test_a_cleared_overload_needs_new_evidence():
 @pytest.mark.parametrize("start", [0.0, 1000.0])
 @pytest.mark.parametrize(("limit", "waiting"), [(1000, 900), (999, 999)])
 def test_a_service_that_is_slow_and_saturated_from_the_start_is_probed_in_its_twentieth_window(start, limit, waiting):
-    gradient = GradientLimit(Concurrency(limit_max=limit, window=1 / 32))
+    gradient = GradientLimit(Concurrency(limit_max=limit))
     limits = []
     for number in range(20):
         for _ in range(10):
             gradient.record(4.0, waiting)
-        gradient.tick(start + number / 32)
+        gradient.tick(start + number * WINDOW_S)
         limits.append(gradient.limit)
     assert (limits, gradient.shortest_s) == ([limit] * 19 + [limit / 2], 4.0)
 

@@ -37,10 +37,10 @@ def test_a_rollout_inherits_from_both_versions():
 
 
 def test_nested_blocks_and_faults_inherit():
-    route = {"cache": {"prefetch": {"keep": 7}}, "fault": {"abort_share": 1}, "retries": {"on": ["429"]}}
-    web = service(hosts=["web"], cache={"prefetch": {"at_once": 3}}, fault={"header": "X-Test"}, retries={"attempts": 9}, routes=[route])
+    route = {"cache": {"prefetch": {"bytes": 7}}, "fault": {"abort_share": 1}, "retries": {"on": ["429"]}}
+    web = service(hosts=["web"], cache={"prefetch": {"fetches": 3}}, fault={"header": "X-Test"}, retries={"attempts": 9}, routes=[route])
     settings = RouteTable({"web": web}).match(HEAD).settings
-    assert (settings.cache.prefetch.at_once, settings.cache.prefetch.keep) == (3, 7)
+    assert (settings.cache.prefetch.fetches, settings.cache.prefetch.bytes) == (3, 7)
     assert (settings.fault.header, settings.retries.attempts, settings.retries.on) == ("X-Test", 9, ("429",))
 
 

@@ -288,10 +288,10 @@ def test_a_round_that_is_a_tenth_faster_keeps_the_limit(patient):
 
 @pytest.mark.parametrize("start", [0.0, 1000.0])
 def test_the_same_rules_hold_for_timeouts_of_milliseconds(start):
-    queue = Queue(start, window=0.125)
+    queue = Queue(start)
     evidence = queue.evidence
     queue.serve(32, 0.001, rate=4096)
-    assert queue.lose(seconds=0.25, timeout_s=0.125) == pytest.approx(4096 * 0.05)
+    assert queue.lose(seconds=1.0, timeout_s=0.125) == pytest.approx(4096 * 0.05)
     assert evidence.admits_probe(queue.now)
     evidence.lost(queue.now, 0.05, 1000, b"/search")
     assert not evidence.covers(b"/search")
