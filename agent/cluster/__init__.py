@@ -10,7 +10,7 @@
 
 The modules beside them make up the `node`. A `gateway` is a node that also joins the other regions' gateways.
 
-**The path of a fact,** such as a new endpoint. docs/internals/cluster.md explains the protocols.
+**The path of a fact,** such as a new endpoint.
 
 1. `publisher` collects the agent's state, and hands what has changed to the gossip core (`gossiper`).
 2. The core pushes an urgent fact at once. It spreads every fact by exchanging digests with random members.

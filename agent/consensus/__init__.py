@@ -9,7 +9,7 @@
 | `hierarchy` | The global group, in which each region is one member |
 | `state` | The application API: `/v1/kv`, locks, elections and watches |
 
-**The path of a write.** docs/internals/consensus.md explains the design.
+**The path of a write.**
 
 1. `state` turns the request into a command, and `forwarder` takes it to the leader.
 2. `host` batches the commands of one event-loop iteration into one proposal, one log write and one message per peer.

@@ -2,6 +2,8 @@
 
 An iteration costs one `Propose`, at most one `Read` per read kind, one write per peer and one log call, whatever the load. It creates
 no tasks. `agent.consensus.replica.io` lists the host's duties.
+
+The replica runs on the agent's event loop, because a separate process would add a hop to every request.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 The deciding shard inserts a decision row, the others prepare, and the deciding shard's commit settles the outcome. No shard releases a
 lock before every writer has prepared. `agent.database.commit_order` relies on that.
+
+The deciding shard is the one that cannot prepare, after NOTIFY or a temporary table, or else the last to join.
 """
 
 import asyncio

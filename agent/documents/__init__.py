@@ -16,7 +16,7 @@
 | `storage` | The SQL of both engines | Any thread but the event loop's |
 
 Everything that the storage thread calls may block. `events` follows the changes, and `destinations` delivers them to webhooks, brokers
-and search indexes. docs/internals/document-replication.md explains the protocols.
+and search indexes.
 
 **Invariants.**
 

@@ -9,7 +9,7 @@
 
 `kubernetes` is their API client. `placement`, `control.core` and the coordinator's `core` packages do no I/O.
 
-**The path of a decision,** such as moving a shard. docs/internals/control-plane.md explains the design.
+**The path of a decision,** such as moving a shard.
 
 1. Each agent's `control.client` sends a heartbeat every second, and a report every five.
 2. The leading coordinator records them (`coordinator.fleet`), and its part `coordinator.shards` plans a move.

@@ -59,8 +59,8 @@ injector:
   enabled: true
   # Number of replicas.
   replicas: 2
-  # While the injector is unavailable, `Ignore` creates pods without an agent, unless they ask for protection. `Fail`
-  # rejects them all.
+  # While the injector is unavailable, `Ignore` creates pods without an agent, unless they have strict mTLS, allowed
+  # callers, a ConfigMap or an inbound port. `Fail` rejects them all.
   failurePolicy: "Ignore"
   # Agent images that a pod may name in `pilotfish.io/image`, for plugins that need other packages. `*` matches any text.
   allowedImages: []

@@ -86,7 +86,7 @@ class AuthConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     destinations that the file does not declare. In an injected pod, it excepts those to declared services too."""
     exempt: tuple[Scope, ...] = ()
     """Requests that need no credentials (a path with dot segments or encoded slashes is never exempt). They stay exempt when they
-    move to another service, unless a rule reserves that one."""
+    are rerouted to another service, unless a rule reserves that one."""
     api_keys: ApiKeys | None = None
     jwt: Jwt | None = None
     rules: tuple[Access, ...] = ()

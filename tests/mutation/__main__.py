@@ -1,4 +1,7 @@
-"""Test a sample of Cosmic Ray's mutants in a copy of the checkout, and print those that no test catches."""
+"""Test a sample of Cosmic Ray's mutants in a copy of the checkout, and print those that no test catches.
+
+Run it on an idle machine, since a timeout counts as a catch. `areas` defines the samples.
+"""
 
 import argparse
 import contextlib

@@ -11,6 +11,8 @@ missing fields take defaults. A wrong type or out-of-range value raises `Unreada
 - `hot`: a Bloom filter of up to 768 hot cache keys.
 - `cache` and `peers`: cache statistics, and round-trip times to up to 24 members.
 - `seen`: departed origins whose invalidations are complete.
+
+Agents reconcile their versioned facts by Scuttlebutt (van Renesse et al., 2008), with a random member every 0.5 s.
 """
 
 from typing import Annotated, Final

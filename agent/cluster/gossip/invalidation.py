@@ -4,6 +4,9 @@ Each has an id (origin, generation, sequence). On first receipt an agent applies
 and queues it for broadcast. Gaps, found from sequence numbers or digests, are requested after a short delay from the origin or the
 reporting peer, then from others. Invalidations are commutative and idempotent, so they are applied immediately. Only acknowledgements
 are causal: one counts once its sender has everything the caller had seen.
+
+An invalidation is lost if its origin dies before any peer receives it. Gateways relay invalidations under the original sequence numbers,
+so the same repair works across regions.
 """
 
 from bisect import bisect_left

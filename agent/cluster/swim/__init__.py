@@ -2,7 +2,8 @@
 
 Callers supply the time and the random generator.
 
-It differs from hashicorp/memberlist in these ways:
+It uses the wire protocol of hashicorp/memberlist 0.5, so that the tests can use Serf as an independent implementation.
+It differs from memberlist in these ways:
 
 - Time lost to a local pause does not count toward timeouts (`lag_forgiven`).
 - A member that still suspects a dead one is sent the death notice.

@@ -1,7 +1,7 @@
 """Detects replayed encrypted frames by their repeated random nonce.
 
 memberlist frames have no timestamp or counter, so the window holds a number of frames: between `frames` and twice that. Older replays
-pass; docs/internals/cluster.md explains why they are harmless.
+pass, and do little harm.
 """
 
 

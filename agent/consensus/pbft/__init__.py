@@ -8,4 +8,6 @@ It differs from the paper in these ways:
 - Two conflicting signed proposals, or the primary's own request, trigger a view change at once.
 - Each origin has a window of 256 requests instead of one timestamp.
 - Reads take their index from a quorum's prepared indexes (proof in `reads`).
+
+At four to seven voters, the n² messages of PBFT (Castro and Liskov, OSDI 1999) cost less than HotStuff's extra round trip.
 """

@@ -5,7 +5,7 @@ from typing import Final
 
 SLOTS: Final = 16_384
 """Fine-grained enough to balance with (512 slots each for 32 members), yet small enough for a single lookup list
-(docs/internals/control-plane.md, on placement).
+(see `agent.fleet.placement`).
 """
 
 

@@ -2,7 +2,8 @@
 
 Strong requests keep a version, never data, in a consensus register. Each waits until the local replica has that version, and publishes
 the version that it wrote or read before it returns. Strong reads therefore form one chain that includes every completed strong write. A
-version is published only once a second replica has it.
+version is published only once a second replica has it. Values stay out of the consensus log, where they could be neither restricted nor
+erased.
 """
 
 import asyncio

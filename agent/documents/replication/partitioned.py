@@ -3,7 +3,9 @@
 Each owner streams its partitions to their owners in the linked replicas. The owner of partition 0 is the leader: it exchanges reports with
 the other leaders, and passes what it learns on to the agents that share its database.
 
-A crowded owner sends its changes to another region's replica only with the heartbeats, as long as that replica reports no readers.
+An owner that streams replies into 24 or more conversations is *crowded*. It sends its changes to another region's replica only with the
+heartbeats, as long as that replica reports no request or watch in the last 30 s. A strong write, a change of owner or the region's first
+reader releases them at once.
 """
 
 from collections.abc import Collection

@@ -178,8 +178,8 @@ class InjectorConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     sql_router: str = ""
     """``HOST:PORT`` of a shared SQL router that needs mTLS. Pods with ``redirect: none`` reach it at 127.0.0.1:15432."""
     on_problem: Literal["refuse", "admit"] = "refuse"
-    """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent. A pod that asks for
-    protection is always rejected."""
+    """Whether a pod with invalid annotations is rejected with the reason, or admitted with a warning and no agent. A pod with strict mTLS,
+    `allow_callers`, a `config` or an `inbound_port` is always rejected."""
     user: Count = 15001
     """UID and GID of the agents. Their connections are not redirected, so applications must use a different ID."""
     defaults: SidecarConfig = SidecarConfig()

@@ -3,6 +3,11 @@
 Most clients try their next host after a reset, so it is enough to report a server after a failure. PostgreSQL's do not, so its servers
 are checked before a connection is accepted. That costs a round trip, and hides a request from the agent's retries and cache, which is
 why other ports are not checked.
+
+These are not checked either: connections to one address beyond `CHECK_RATE`, unless its server has just closed one; a Service with several
+ready endpoints, once used, because the agent tries another; the ports of configured TCP services; a server's inbound port; and pods with a
+privileged or NET_ADMIN container of their own. There, libpq gets the error 57P03 and moves on, except with `verify-ca`, `verify-full`, or
+`require` before version 17 or without mTLS. asyncpg fails that attempt with `disable` and `allow`.
 """
 
 import os

@@ -7,6 +7,21 @@ authorization that the request already has. An expiring token or a new access po
 
 If the client has opted in, a pushed page also *continues* the watch, as if the client had at once asked for the next one. One request
 yields a bounded number of pages. A slow reader therefore needs no queue, and resumes from its cursor without losing a change.
+
+**The protocol.** A client sends a watch's long poll as a text frame of up to 16,384 characters, with an `id` of its choice. The agent
+responds once, with the status and body that HTTP would give. The client then sends the next request with the same `id` and the new cursor:
+
+    {"id": 1, "get": "/v1/personas/mira/changes?conversation=ann/chat&after=CURSOR&wait=25s", "token": "USER-TOKEN"}
+    {"id": 1, "status": 200, "body": {"messages": [{"id": "m7", "content": "Hello"}], "cursor": "NEXT"}}
+
+- A watch needs a `wait`. It may get an empty page after that time, or no response until there is a change. One too many gets 429.
+- A waiting watch gets 401 when its token expires or its user is erased. Without `token`, the handshake's `Authorization` header applies.
+- `{"id": 1}` ends a watch, and a connection without watches closes with code 1000.
+- After any other close, a client connects again, and sends each watch's request with its last cursor. In a restart the code is 1012, and
+  the reason ends with a number of seconds, of which the client waits a random part.
+- The agent sends `{}` every 25 seconds. A client reconnects after a minute of silence.
+- `/v1/live?push=1` opts in to continued watches. After a frame with `"continues": true`, the client sends nothing, for at most 32 pages, or
+  3 of documents. The next frame has `"unrequested": true`. A client that has replaced the request skips those until its response arrives.
 """
 
 import re

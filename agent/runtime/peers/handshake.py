@@ -1,6 +1,6 @@
 """Mutual authentication and key agreement between peers. No I/O.
 
-With cluster keys: ephemeral X25519 mixed with a key from the ring, like Noise NNpsk0.
+With cluster keys: ephemeral X25519 mixed with a key from the ring, like Noise NNpsk0. It has had no external review.
 
     initiator: Hello(nonce, X25519, names of the ring's keys)
     responder: Hello(nonce, X25519, the one that is used), then a sealed empty record

@@ -1,4 +1,4 @@
-"""Membership guarantees in small simulated clusters. The command runs larger ones (docs/internals/cluster.md)."""
+"""Membership guarantees in small simulated clusters. ``python -m tests.simulators swim`` runs larger ones."""
 
 import os
 import subprocess

@@ -1,6 +1,6 @@
 """Client histories of a real group under kills, pauses, partitions, full disks and clock jumps.
 
-They must be linearizable per key and exactly-once, and lose no acknowledged write (docs/internals/consensus.md).
+They must be linearizable per key and exactly-once, and lose no acknowledged write.
 """
 
 import contextlib

@@ -9,7 +9,7 @@ from loadtest.proxy.proxies import SkippedProxy
 from tests.proxy.conformance.framing_peers import NAMES, compare, differences, faults_of, summary
 from tests.proxy.conformance.framing_vectors import VECTORS
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "internals" / "framing.md"
+PAGE = Path(__file__).with_name("framing.md")
 SAMPLE = [vector for vector in VECTORS if len(vector.raw) < 2000][::12]
 
 

@@ -1,5 +1,7 @@
 """The fast path: CURP's consensus variant (Park and Ousterhout, NSDI 2019) over Raft.
 
+Unlike EPaxos, it leaves the log and elections intact.
+
 `keys` detects conflicts, `witness` holds commands for recovery, `ordering` runs on the leader and `submissions` on the submitting
 replica.
 

@@ -2,6 +2,9 @@
 
 The agent counts from when it sent the acknowledged heartbeat, the coordinator from when it received it. A half-second margin covers
 6% of relative clock drift.
+
+A new leader waits as long before it declares agents dead, and a paused one rechecks its term. No lease is extended before the agent has
+been sent the current shard map.
 """
 
 from collections import deque

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from tests.harness.wait import wait_until
 
 PAGES = ("plugins.md", "writing-plugins.md", "plugin-recipes.md")
 PAGE = "\n".join((ROOT / "docs" / "guides" / name).read_text(encoding="utf-8") for name in PAGES)
+EXAMPLES = ROOT / "examples" / "plugins"
 RECIPES = {
     name: (code, yaml.safe_load(config))
     for name, code, config in re.findall(r"<!-- recipe: (\w+) -->\n```python\n(.*?)```\n\n```yaml\n(.*?)```", PAGE, re.DOTALL)
@@ -68,7 +70,8 @@ def test_the_configuration_of_the_bundled_plugins_loads(tmp_path: Path) -> None:
 
 def test_each_recipe_has_its_test() -> None:
     in_test_recipes = {"authorize", "moderate", "redact", "slots", "meter"}
-    assert set(RECIPES) == set(CHECKS) | in_test_recipes
+    assert set(RECIPES) == in_test_recipes
+    assert {path.stem for path in EXAMPLES.glob("*.py")} == set(CHECKS)
 
 
 def maintenance(agent: AgentProcess, client: RawClient, upstream: Upstream, directory: Path) -> None:
@@ -124,9 +127,10 @@ def handler(request: Received) -> bytes:
 
 
 @pytest.mark.parametrize("name", CHECKS)
-def test_a_recipe_does_what_it_says(name: str, tmp_path: Path) -> None:
-    code, shown = RECIPES[name]
-    (tmp_path / f"{name}.py").write_text(code)
+def test_an_example_does_what_it_says(name: str, tmp_path: Path) -> None:
+    entries = yaml.safe_load((EXAMPLES / "pilotfish.yaml").read_text())["plugins"]
+    shown = {"plugins": [entry for entry in entries if entry["name"] == name]}
+    shutil.copy(EXAMPLES / f"{name}.py", tmp_path)
     with Upstream(handler) as upstream:
         watch = {"hosts": ["watch.test"], "endpoints": [upstream.address]}
         web = {"hosts": ["*"], "endpoints": [upstream.address], "cache": {"enabled": True}, "retries": {"attempts": 0}}
