@@ -331,7 +331,7 @@ class Mesh:
                 one.service,
                 spec.host,
                 spec.port,
-                one.zone or self._zone,
+                self._zone,
                 self._region,
                 one.tags,
                 one.weight,
