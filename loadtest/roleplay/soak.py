@@ -6,24 +6,28 @@ import random
 import re
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from math import ceil
 from multiprocessing import get_context
 from pathlib import Path
+from statistics import median
 
 import aiohttp
 import psycopg
 
-from loadtest.harness.processes import memory
 from loadtest.roleplay.busy_periods import longest_busy_period
 from loadtest.roleplay.rig import TOKEN
 from loadtest.roleplay.workload import SENTENCE, TIMEOUT_S, Activity, Users
 from pilotfish import OCTETS, AsyncSidecar, Credentials
+from tests.harness.agent import AgentProcess
 from tests.harness.postgres.server import PASSWORD, USER
 from tests.harness.wait import wait_until
 
 LIMIT_MIB = 256
 VALUE_BYTES = 256 * 1024
 GLOBAL_VALUE_BYTES = 16 * 1024
-SAMPLES = 12
+LEVEL_SHARE = 0.8
+"""Of the limit: where the agent's memory pressure begins."""
+WINDOWS = 12
 EMBEDDING_SIZE = 384
 
 
@@ -73,26 +77,40 @@ async def _fillers(users: Users) -> list[Activity]:
 
 
 async def soak(users: Users, seconds: float) -> bool:
-    """Whether every operation succeeded and the kernel's record of peak resident memory stayed within the limit."""
+    """Whether every operation succeeded, and the agent's memory stayed below `LEVEL_SHARE` of the limit."""
     wait_until(lambda: users.rig.agents["eu"].get("/consensus/regions")["ready"], "the global group")
     pid, activities = users.rig.agents["eu"].pid, users.activities() + await _fillers(users)
     print(f"cache.size: {users.rig.agents['eu'].get('/config')['cache']['size'] >> 20} MiB")
     observers = users.enter_context(ProcessPoolExecutor(2, get_context("spawn")))
     periods = {name: observers.submit(longest_busy_period, one, seconds) for name, one in (("agent", pid), ("load generator", os.getpid()))}
     load = asyncio.gather(*(activity.run(seconds) for activity in activities))
-    for sample in range(SAMPLES):
-        print(f"{sample * seconds / SAMPLES:4.0f} s: {memory(pid).rss >> 10} MiB", flush=True)
-        await asyncio.sleep(seconds / SAMPLES)
-        if (code := users.rig.agents["eu"].process.poll()) is not None:
-            load.cancel()
-            raise RuntimeError(f"the agent exited with {code}; -9 usually means that it exceeded the cgroup's limit")
+    try:
+        peak = await _watch_memory(users.rig.agents["eu"], seconds)
+    except RuntimeError:
+        load.cancel()
+        raise
     await load
-    peak = _peak_mib(pid)
-    print(f"peak {peak:.0f} MiB, limit {LIMIT_MIB} MiB", *activities, sep="\n  ")
+    print(f"peak {peak:.0f} MiB, or {_status_mib(pid)['VmHWM']:.0f} with mapped files; limit {LIMIT_MIB} MiB", *activities, sep="\n  ")
     for name, period in periods.items():
         print(f"longest busy period of the {name}: {await asyncio.wrap_future(period)}")
-    return peak <= LIMIT_MIB and not any(activity.errors for activity in activities)
+    return peak < LEVEL_SHARE * LIMIT_MIB and not any(activity.errors for activity in activities)
 
 
-def _peak_mib(pid: int) -> float:
-    return int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
+async def _watch_memory(agent: AgentProcess, seconds: float) -> float:
+    """Sample each second, and return the peak in MiB. Like the agent, it leaves out mapped files, which the kernel can reclaim."""
+    peak = 0.0
+    for window in range(1, WINDOWS + 1):
+        samples = []
+        for _ in range(ceil(seconds / WINDOWS)):
+            await asyncio.sleep(1)
+            if (code := agent.process.poll()) is not None:
+                raise RuntimeError(f"the agent exited with {code}; -9 usually means that it exceeded the cgroup's limit")
+            samples.append(_status_mib(agent.pid)["RssAnon"])
+        print(f"until {window * seconds / WINDOWS:4.0f} s: median {median(samples):.0f} MiB, at most {max(samples):.0f}", flush=True)
+        peak = max(peak, *samples)
+    return peak
+
+
+def _status_mib(pid: int) -> dict[str, float]:
+    sizes = re.findall(r"(\w+):\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+    return {name: int(kib) / 1024 for name, kib in sizes}
