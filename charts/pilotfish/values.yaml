@@ -15,7 +15,8 @@ image:
   digest: ""
   # Image pull policy. Empty uses the Kubernetes default.
   pullPolicy: ""
-  # Another image for injected containers, such as `registry.example/pilotfish:0.9.0-slim`. Empty uses the same one.
+  # Another image for injected containers. Empty uses the tag with `-slim`, or the full image where a sidecar may need its
+  # extras.
   sidecar: ""
 # Pull secrets for the chart's pods, such as `[{name: registry}]`. Injected pods need their own.
 imagePullSecrets: []

@@ -88,6 +88,12 @@ def _raise_first(problems: list[tuple[str, str]]) -> None:
         raise BadPod(f"annotation {PREFIX}{field.replace('_', '-')}: {message}")
 
 
+def agent_image(sidecar: SidecarConfig, config: InjectorConfig) -> str:
+    """A pod's own ConfigMap may enable any feature at any time, so that pod gets the full image instead of the slim one."""
+    full = config.image.removesuffix("-slim")
+    return sidecar.image or (full if sidecar.config and full in config.allowed_images else config.image)
+
+
 def check_image(sidecar: SidecarConfig, config: InjectorConfig) -> None:
     """Raises BadPod unless the operator allows the pod's agent image."""
     if sidecar.image in ("", config.image, config.defaults.image):

@@ -7,6 +7,7 @@ import msgspec
 
 from agent.core import pod_environment
 from agent.fleet.injector import constants
+from agent.fleet.injector.annotations import agent_image
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.redirect import Redirection
 
@@ -126,7 +127,7 @@ def agent_container(config: InjectorConfig, sidecar: SidecarConfig, native: bool
     leave = ["pilotfish", "pod", "leave"]
     container: dict[str, Any] = {
         "name": constants.AGENT,
-        **_image(config, sidecar.image),
+        **_image(config, agent_image(sidecar, config)),
         "command": ["pilotfish", "agent", "--config", f"{constants.CONFIG_FOLDER}/{constants.CONFIG_FILE}"],
         "env": environment(config, sidecar, pod_name),
         "ports": ports,

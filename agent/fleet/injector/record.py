@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from agent.fleet.injector.annotations import FIELDS
+from agent.fleet.injector.annotations import FIELDS, agent_image
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.constants import EXCLUDE_INBOUND_PORTS, RECORD, SAVED_ANNOTATIONS
 
@@ -31,7 +31,7 @@ class Record(Struct, frozen=True, omit_defaults=True):
 def record_of(settings: SidecarConfig, config: InjectorConfig, agent_config: str, excluded_ports: str = "") -> Record:
     changed = {field: value for field, value in msgspec.to_builtins(settings).items() if value != _BUILT_IN[field]}
     digest = sha256(agent_config.encode()).hexdigest()[:12]
-    return Record(json.loads(json.dumps(changed)), settings.image or config.image, digest, excluded_ports)
+    return Record(json.loads(json.dumps(changed)), agent_image(settings, config), digest, excluded_ports)
 
 
 def variables(record: Record, annotations: Mapping[str, str]) -> list[dict[str, str]]:

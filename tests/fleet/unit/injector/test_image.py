@@ -28,3 +28,18 @@ def test_only_the_annotated_pods_agent_gets_the_image():
 def test_an_image_that_the_chart_does_not_allow_is_refused(image, config):
     with pytest.raises(BadPod, match=r"injector\.allowedImages"):
         inject(pod({"image": image}), config)
+
+
+@pytest.mark.parametrize(
+    ("annotations", "allowed", "expected"),
+    [
+        ({}, "pilotfish:1", "pilotfish:1-slim"),
+        ({"config": "game"}, "pilotfish:1", "pilotfish:1"),
+        ({"config": "game", "image": "pilotfish:1-slim"}, "pilotfish:1", "pilotfish:1-slim"),
+        ({"config": "game"}, "other/pilotfish:1", "pilotfish:1-slim"),
+    ],
+)
+def test_a_pod_with_its_own_configuration_gets_the_full_image(annotations, allowed, expected):
+    config = InjectorConfig(image="pilotfish:1-slim", allowed_images=(allowed,))
+    containers = injected(pod(annotations), config)["initContainers"]
+    assert [one["image"] for one in containers if one["name"] == "pilotfish"] == [expected]
