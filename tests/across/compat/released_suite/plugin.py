@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 import tomllib
-from copy import deepcopy
 from pathlib import Path
 
 import pytest
@@ -17,24 +16,6 @@ from tests.harness.agent import AgentProcess
 
 CHECKOUT = Path(os.environ["CURRENT_CHECKOUT"])
 EXPECTED_FAILURES = CHECKOUT / "tests/across/compat/released_suite/expected_failures.toml"
-REMOVED_SETTINGS = ("consensus.hierarchy.timing.sync", "objects.coherence.beat", "tiers.l2.breaker", "tiers.l3.breaker")
-write_as_released = AgentProcess.write
-
-
-def without_removed_settings(config):
-    """A copy without the settings that the release's harness uses and that are now constants."""
-    config = deepcopy(config)
-    for path in REMOVED_SETTINGS:
-        *sections, key = path.split(".")
-        section = config
-        for name in sections:
-            section = section.get(name) or {}
-        section.pop(key, None)
-    return config
-
-
-def write_upgraded(agent, config=None):
-    write_as_released(agent, without_removed_settings(agent.config if config is None else config))
 
 
 def start_current_agent(agent, arguments):
@@ -47,7 +28,6 @@ def start_current_agent(agent, arguments):
 def pytest_configure():
     assert callable(AgentProcess._begin)
     AgentProcess._begin = start_current_agent
-    AgentProcess.write = write_upgraded
 
 
 def pytest_collection_modifyitems(items):
