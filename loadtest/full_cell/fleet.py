@@ -19,8 +19,6 @@ from tests.harness.wait import wait_until
 
 HOME = "eu"
 BACKUP = "us"
-HISTORY = "15s"
-"""In place of an hour, so that the owners trim their logs during the run."""
 POLL_S = 0.1
 POSTGRES_SETTINGS = {
     "max_connections": "400",
@@ -44,15 +42,15 @@ def _owner_names(region: str, count: int) -> list[str]:
 
 
 class CellFleet(DistantRegions):
-    """`seeded` has a copy of each region's database to start from."""
+    """`seeded` has a copy of each region's database to start from. Other keywords are sections of every agent's configuration."""
 
     distance_s = 0.08
 
-    def __init__(self, build: Build, size: Size, seeded: Path | None = None) -> None:
+    def __init__(self, build: Build, size: Size, seeded: Path | None = None, **sections: Any) -> None:
         self.owners = _owner_names(HOME, size.owners)
         self.backups = _owner_names(BACKUP, size.backups)
         clients = [f"{HOME}-{number}-client" for number in range(size.clients)]
-        super().__init__(Path(), *self.owners, *self.backups, *clients, relayed=False, documents={"history": HISTORY})
+        super().__init__(Path(), *self.owners, *self.backups, *clients, relayed=False, **sections)
         self.build = build
         self.other_cells = {f"cell{number}": loopback_address() for number in range(2, size.other_cells + 2)}
         """Their hosts, by name."""

@@ -18,8 +18,8 @@ from loadtest.full_cell.tally import Tally
 from loadtest.turn.checks import SUBJECTS_MISSED_MAX
 from loadtest.turn.workload import REPLY_S
 
-PHASES = ("directory", "steady", "loss", "restart")
-TAKEOVER_S = 8.0
+PHASES = ("steady", "directory", "loss", "restart")
+TAKEOVER_S = 7.0
 """From a kill until the owner's lease has ended, and the turns that waited for that have too."""
 
 
@@ -28,11 +28,12 @@ def report(title: str, *texts: object) -> None:
 
 
 class Run:
-    def __init__(self, fleet: CellFleet, users: int, history: str, seconds: float) -> None:
+    def __init__(self, fleet: CellFleet, users: int, history: str, seconds: float, restarts: int) -> None:
         self.have_checks_passed = True
         self._fleet = fleet
         self._users = users
         self._seconds = seconds
+        self._restarts = restarts
         self._pipes = [self._start_generator(number, history) for number in range(len(fleet.model_ports))]
 
     def _start_generator(self, number: int, history: str) -> Connection:
@@ -79,7 +80,7 @@ class Run:
     def play(self, phases: list[str]) -> None:
         self._call_generators("start")
         with self._phase("Until the first replies have ended", may_fail=True):
-            time.sleep(REPLY_S + 1)
+            time.sleep(REPLY_S + 0.5)
         for name in phases:
             getattr(self, f"_play_{name}")()
         self._call_generators("stop")
@@ -92,7 +93,7 @@ class Run:
     def _play_directory(self) -> None:
         apis = [f"{host}:15030" for host in self._fleet.other_cells.values()]
         with self._phase(f"While the directory places the new users of {len(apis)} other cells"):
-            placed = uvloop.run(sign_up(apis, self._users, self._seconds / 2))
+            placed = uvloop.run(sign_up(apis, self._users, self._seconds / 3))
         report("Placements", placed)
         self._require(placed.is_complete, "placements have failed")
 
@@ -110,8 +111,9 @@ class Run:
 
     def _play_restart(self) -> None:
         fleet = self._fleet
-        with self._phase("A rolling restart of the owners", may_fail=True):
-            for name in reversed(fleet.owners):
+        restarted = fleet.owners[: self._restarts]
+        with self._phase(f"A rolling restart of {len(restarted)} owners", may_fail=True):
+            for name in restarted:
                 fleet.stop(name)
                 fleet.start(name)
                 fleet.wait_balanced(fleet.owners)

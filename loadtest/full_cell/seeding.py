@@ -12,6 +12,8 @@ from loadtest.full_cell.generator import Generator, Share
 from tests.across.compat.builds import Build
 
 CATCH_UP_ATTEMPTS = 30
+HISTORY = "15s"
+"""In place of an hour, so that the imports leave the log before a run."""
 
 
 def is_seeded(folder: Path, users: int, history: str) -> bool:
@@ -25,7 +27,7 @@ def is_seeded(folder: Path, users: int, history: str) -> bool:
 
 
 def seed(build: Build, folder: Path, users: int, history: str) -> None:
-    with CellFleet(build, Size(owners=1, clients=0, backups=1)) as fleet:
+    with CellFleet(build, Size(owners=1, clients=0, backups=1), documents={"history": HISTORY}) as fleet:
         uvloop.run(_store(fleet, Share(range(users), history, [fleet.api(HOME)], [], 0)))
         for agent in fleet.agents.values():
             agent.stop()

@@ -56,7 +56,7 @@ def test_acknowledged_messages_must_be_stored_in_order(stored, lacks):
 def test_a_small_cell_passes_every_phase():
     small = ["--users=20", "--owners=2", "--clients=2", "--backups=1", "--slowdown=2", "--seconds=2"]
     output = CURRENT.run("-m", "loadtest.full_cell", "--interpreted", *small)
-    assert "A rolling restart of the owners" in output
+    assert "A rolling restart of 2 owners" in output
     assert "0 chats differ" in output
 
 
