@@ -68,7 +68,7 @@ class MemoryScan:
 
     def __init__(self, query: list[Word], filters: list[int], excluded: Iterable[int] = ()) -> None:
         self.names: list[str] = []
-        self._query = query
+        self.query = query
         self._filters = filters
         self._excluded = list(excluded)
         self._wanted = [*words.terms_of(query), *filters, *self._excluded]
@@ -170,7 +170,7 @@ class MemoryScan:
     def search_scores(self, similarities: list[dict[str, float]]) -> Array:
         """`similarities` are by name, for each topic. Without embeddings there are none."""
         scorer, places = self._scorer()
-        scores = scorer.for_search([word.stems for word in self._query])[places]
+        scores = scorer.for_search([word.stems for word in self.query])[places]
         return relevance.with_meaning(scores, self._by_row(similarities[0])) if similarities else scores
 
     def prompt_scores(self, ranking: Ranking, topics: list[Topic], similarities: list[dict[str, float]]) -> Array:

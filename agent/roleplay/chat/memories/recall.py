@@ -35,7 +35,7 @@ from agent.roleplay.chat.personas.feelings import FeelingsCache
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.model import COLLECTION, PINNED, Filter, RecallQuery
 from agent.roleplay.chat.personas.stories import MEMORY_KEY
-from agent.roleplay.chat.scoring.topics import Topic, topics_of
+from agent.roleplay.chat.scoring.topics import Topic, find_topics
 from agent.runtime.api.errors import NO, ApiError, bad
 from agent.runtime.api.user_key import MANAGER_USER
 
@@ -59,6 +59,15 @@ PINS_MAX: Final = 256
 """Of a user's pinned facts, and of the pinned lore: how many a prompt can have."""
 EMPTY_USES_MAX: Final = 50_000
 """`EmptyScopes` starts again after this many look-ups, which bounds its memory."""
+INLINE_ROWS_MAX: Final = 500
+INLINE_WORDS_MAX: Final = 64
+
+
+async def _score[**P, T](rows: int, words: int, work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+    """Run work that grows with the memories and the query's words. For few of both, a thread would cost as much again."""
+    if rows <= INLINE_ROWS_MAX and words <= INLINE_WORDS_MAX:
+        return work(*arguments, **options)
+    return await asyncio.to_thread(work, *arguments, **options)
 
 
 def _pages(reader: Reader, persona: str, user: str) -> Iterator[list[Row]]:
@@ -110,7 +119,8 @@ class IndexScans:
         from agent.roleplay.chat.indexes.text_search import PackedRows
 
         packed, changes = await self._cached(scope, lambda reader: PackedRows(_pages(reader, scope.persona, scope.user)))
-        return await asyncio.to_thread(scan.add_packed, packed, changes) if packed.rows or changes else scan
+        rows = len(packed.rows) + len(changes)
+        return await _score(rows, len(scan.query), scan.add_packed, packed, changes) if rows else scan
 
     async def similarities(self, persona: str, user: str, meaning: Meaning, count: int) -> list[dict[str, float]]:
         """For each topic, the similarities of the `count` nearest memories, by document."""
@@ -283,8 +293,12 @@ class Recall:
             return await self._gather(whole, deadline)
         felt = await self._feelings.of_other_owner(whole.persona, deadline)
         own = await self._gather(replace(whole, users=[user for user in whole.users if user != LORE]), deadline)
-        ranking = Ranking(whole.persona, LORE, whole.now, self._config.half_life)
-        shared = await asyncio.to_thread(_recall_from_copy, lore, ranking, whole) if lore.memories else RecallPart([], {})
+        shared = RecallPart([], {})
+        if lore.memories:
+            ranking = Ranking(whole.persona, LORE, whole.now, self._config.half_life)
+            topics = await find_topics(whole.text or "")
+            words = sum(len(topic.words) for topic in topics)
+            shared = await _score(len(lore.memories), words, _recall_from_copy, lore, ranking, whole, topics)
         return _merged([own, replace(shared, mood=felt.mood(whole.now))], whole)
 
     async def _read_lore(self, persona: str) -> list[StoredMemory] | None:
@@ -366,7 +380,7 @@ class Recall:
         if ids.home_partition(ranking.user or ranking.persona) not in query.partitions:
             return _NO_MEMORIES
         await import_scoring()
-        topics = await asyncio.to_thread(topics_of, query.text or "") if query.is_for_prompt else []
+        topics = await find_topics(query.text or "") if query.is_for_prompt else []
         scan = _new_scan(query, topics)
         if is_indexed:
             await self._index_scans.run(Scope(ranking.persona, ranking.user), scan)
@@ -380,7 +394,7 @@ class Recall:
         if query.meaning is not None:
             similarities = await self._index_scans.similarities(ranking.persona, ranking.user, query.meaning, _similar_count(query))
         count = query.limit * COMBINED_CANDIDATES if query.vector and query_words(query.text or "") else query.limit
-        candidates, passing = await asyncio.to_thread(_choose, scan, ranking, query, topics, similarities, count)
+        candidates, passing = await _score(len(scan.names), len(scan.query), _choose, scan, ranking, query, topics, similarities, count)
         if query.vector:
             candidates.documents.extend(await self._nearest(ranking, query, count, passing))
         return candidates
@@ -445,9 +459,8 @@ def _choose(
     return Candidates(list(best), text_scores, pins), passing
 
 
-def _recall_from_copy(lore: LoreCopy, ranking: Ranking, query: PartQuery) -> RecallPart:
+def _recall_from_copy(lore: LoreCopy, ranking: Ranking, query: PartQuery, topics: list[Topic]) -> RecallPart:
     """Return what the lore's owner would for a prompt. It blocks."""
-    topics = topics_of(query.text or "")
     scan = _new_scan(query, topics).add_packed(lore.words, {})
     similarities = []
     if query.meaning is not None and lore.vectors is not None:

@@ -3,6 +3,7 @@
 A role-player describes a scene in a paragraph or two, and then asks something. In one query, the scenery would outweigh the question.
 """
 
+import asyncio
 from typing import Final, NamedTuple
 
 from agent.documents.search.words import Word, asks, query_words, sentences_of
@@ -11,6 +12,7 @@ SHORT_BYTES_MAX: Final = 300
 CLOSING_LENGTH: Final = 120
 QUESTIONS_MAX: Final = 4
 WORDS_MAX: Final = 512
+INLINE_LENGTH_MAX: Final = 1000
 
 
 class Topic(NamedTuple):
@@ -40,3 +42,8 @@ def topics_of(text: str) -> list[Topic]:
     topics = [Topic(one, query_words(one), 1 / rank) for rank, one in enumerate(texts, 1)]
     latest_first = " ".join(reversed(sentences))
     return [*topics, Topic(text, query_words(latest_first, WORDS_MAX), 0.5)]
+
+
+async def find_topics(text: str) -> list[Topic]:
+    """Split a long message on a thread."""
+    return await asyncio.to_thread(topics_of, text) if len(text) > INLINE_LENGTH_MAX else topics_of(text)

@@ -32,7 +32,7 @@ from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.personas.stories import ReachOf, default_reach
 from agent.roleplay.chat.scoring.periods import period_in
-from agent.roleplay.chat.scoring.topics import Topic, topics_of
+from agent.roleplay.chat.scoring.topics import Topic, find_topics
 from agent.roleplay.chat.search.message_search import MessageSearch
 from agent.roleplay.chat.search.searches import Searches
 from agent.roleplay.chat.search.word_cache import LOADING_WAIT_S
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 PINS_BYTES_MAX: Final = 128_000
 BACKGROUND_SHARE: Final = 0.25
 """Of the passages' budget: the most that goes to messages which match no word of the query."""
-INLINE_LENGTH_MAX: Final = 1000
 _QUERY: Final = Decoder(ContextQuery)
 QUOTE_BYTES_MAX: Final = 1000
 SEARCHED_LENGTH_MAX: Final = 65_536
@@ -159,11 +158,6 @@ def _own_statements(passages: list[Passage], user: str, found: list[Passage]) ->
     return list(own.values())
 
 
-async def _topics(query: ContextQuery) -> list[Topic]:
-    is_long = len(query.query) > INLINE_LENGTH_MAX
-    return await asyncio.to_thread(topics_of, query.query) if is_long else topics_of(query.query)
-
-
 def _scope_of(persona: str, query: ContextQuery) -> Scope:
     """The conversations whose index a query searches. `ContextQuery.includes` narrows them."""
     if query.shared:
@@ -251,7 +245,7 @@ class ContextApi:
         return (await self._requests.consistency.read(key, required, versioned)).value
 
     async def _read(self, persona: str, query: ContextQuery, time_zone: str, deadline: float, snapshot: _Snapshot | None = None) -> Context:
-        topics = await _topics(query) if snapshot is None else snapshot.topics
+        topics = await find_topics(query.query) if snapshot is None else snapshot.topics
         meaning = await self._meaning_of([topic.text for topic in topics]) if query.bytes else None
 
         async def search_chats() -> list[Context]:
@@ -291,7 +285,7 @@ class ContextApi:
         return Context(passages=passages, chats=await self._similar_chats(snapshot, query))
 
     async def _snapshot(self, scope: Scope, query: ContextQuery) -> _Snapshot:
-        topics = await _topics(query)
+        topics = await find_topics(query.query)
         corpus = await self._words.corpus(scope, terms_of([word for topic in topics for word in topic.words]))
         has_all_terms = self._words.has_all_terms(scope, corpus)
         if has_all_terms:

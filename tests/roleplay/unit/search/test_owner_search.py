@@ -19,6 +19,7 @@ from agent.roleplay.chat.admission import Admission
 from agent.roleplay.chat.indexes import scopes
 from agent.roleplay.chat.indexes.scope_cache import ScopeCache
 from agent.roleplay.chat.indexes.scopes import Scope
+from agent.roleplay.chat.memories import recall
 from agent.roleplay.chat.personas.model import COLLECTION
 from agent.roleplay.chat.scoring.fingerprints import fingerprint
 from agent.roleplay.chat.search import message_search, word_cache
@@ -123,6 +124,20 @@ async def test_a_later_mention_is_found_with_and_without_the_index_in_memory(tmp
 async def test_only_a_long_query_is_analyzed_on_a_thread(tmp_path):
     async with simulated_owner(tmp_path) as owner:
         assert [await offloads(context(owner, "x" * length, 0)) for length in (999, 1000, 1001)] == [0, 0, 1]
+
+
+@in_virtual_time
+async def test_only_many_memories_or_words_are_ranked_on_a_thread(tmp_path, monkeypatch):
+    monkeypatch.setattr(recall, "INLINE_ROWS_MAX", 2)
+    many_words = " ".join(f"w{number}" for number in range(recall.INLINE_WORDS_MAX + 1))
+    async with simulated_owner(tmp_path) as owner:
+        for text in ("My wolf", "My owl"):
+            await owner.call("personas.remember", {"content": text, "user": "ann"})
+        await context(owner, "wolf")
+        assert await offloads(context(owner, "wolf")) == 0
+        assert await offloads(context(owner, many_words)) > 0
+        await owner.call("personas.remember", {"content": "My fox", "user": "ann"})
+        assert await offloads(context(owner, "wolf")) > 0
 
 
 @in_virtual_time
