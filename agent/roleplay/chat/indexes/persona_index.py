@@ -16,6 +16,7 @@ from agent.roleplay.chat.indexes import memory_model, summary_rows, vector_rows
 from agent.roleplay.chat.indexes.memory_cache import MemoryCache
 from agent.roleplay.chat.personas import ids
 
+UPDATED_MAX: Final = 256
 _FORGOTTEN_FIELD: Final = f'"{forgetting.FORGOTTEN}":'.encode()
 
 
@@ -61,6 +62,8 @@ class PersonaIndex(CollectionIndex[Replica]):
         """The branches that other replicas have just deleted. `FollowUps` takes them."""
         self.deleted_from: deque[DocumentKey] = deque()
         """The conversations that have just lost messages, other than by retention. `Searches` takes them."""
+        self.updated: deque[tuple[int, DocumentKey]] = deque(maxlen=UPDATED_MAX)
+        """The latest changed documents, each with the revision that it gave its partition. Their batches may have failed."""
 
     def covers(self, document_id: str) -> bool:
         return super().covers(document_id) or memory_model.is_memory(DocumentKey(self.collection, document_id))
@@ -74,6 +77,7 @@ class PersonaIndex(CollectionIndex[Replica]):
     def on_update(
         self, replica: Replica, key: DocumentKey, document: Document, added: list[Entry], removed: list[EntryId], change: Change | None
     ) -> None:
+        self.updated.append((replica.revision, key))
         if memory_model.is_memory(key):
             self.memory_cache.on_update(replica, key, document)
         elif ids.conversation_name(key):

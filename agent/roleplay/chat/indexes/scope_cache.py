@@ -2,7 +2,8 @@
 
 These three sections share a bound in bytes, and a user's leave together. Every change of the store
 reaches them through `ScopeCache._on_commit`. Edits, erasures, replicated changes, repairs and moves
-name their conversations. A new owner, a restore or a failed batch names none, and empties the cache.
+name their conversations. A restore or a failed batch names none, and empties the cache. Neither does
+a commit in which partitions change owners, but the users of the other partitions stay if possible.
 """
 
 from collections.abc import Callable
@@ -23,6 +24,10 @@ class _Sized(NamedTuple):
     size: int
 
 
+def _count_changes(state: State, partition: int) -> int:
+    return sum(state.clock(partition, COLLECTION).seen.values())
+
+
 class ScopeCache:
     """Holds the sections of each active scope, and the tasks that load and update them."""
 
@@ -38,7 +43,24 @@ class ScopeCache:
         index = self.service.index_of(COLLECTION)
         while isinstance(index, PersonaIndex) and index.deleted_from:
             self.scopes.drop_around(index.deleted_from.popleft())  # no deleted word may stay
+        state = self.service.state
+        if changed is None and isinstance(index, PersonaIndex) and state.id == before.id and state.owned != before.owned:
+            changed = self._follow_reassignment(list(index.updated), before, state)
         self._on_changes(changed)
+
+    def _follow_reassignment(self, updated: list[tuple[int, DocumentKey]], before: State, state: State) -> Changed:
+        """Keep the partitions that have stayed, if `updated` accounts for all their changes, and return those changes."""
+        changed: Changed = {}
+        kept = set()
+        for partition in before.owned & state.owned:
+            old, new = before.positions[partition], state.positions[partition]
+            keys = [key for revision, key in updated if key.partition == partition and old.revision < revision <= new.revision]
+            has_no_other_writer = new.owner == old.owner and new.number in (old.number, old.number + 1)
+            if has_no_other_writer and len(keys) == _count_changes(state, partition) - _count_changes(before, partition):
+                kept.add(partition)
+                changed |= dict.fromkeys(keys)
+        self.scopes.keep_only(kept)
+        return changed
 
     def _on_changes(self, changed: Changed | None) -> None:
         if changed is None:

@@ -104,6 +104,10 @@ class ActiveScopes[T]:
         for scope in Scope.around(key):
             self.drop(scope)
 
+    def keep_only(self, partitions: set[int]) -> None:
+        for scope in [scope for scope in self._kept if scope.partition not in partitions]:
+            self.drop(scope)
+
     def drop_idle(self) -> None:
         while self._kept and next(iter(self._kept.values())).used_at < time.monotonic() - IDLE_S:
             self.drop(next(iter(self._kept)))

@@ -367,6 +367,34 @@ async def test_memory_serves_only_an_owner_with_a_lease(tmp_path):
             await words.corpus(ANN, [])
 
 
+@pytest.mark.parametrize(
+    ("case", "is_kept"), [("other partition", True), ("own partition", False), ("unknown change", False), ("other writer", False)]
+)
+@in_virtual_time
+async def test_an_index_outlasts_a_reassignment_of_other_partitions(tmp_path, case, is_kept):
+    def announce_as_reassignment(changed, before):
+        """The store names no document in such a commit."""
+        if not changed:
+            return announce(changed, before)
+        gained = ANN.partition if case == "own partition" else ANN.partition ^ 1
+        positions = list(before.positions)
+        if case == "other writer":
+            positions[ANN.partition] = replace(positions[ANN.partition], number=positions[ANN.partition].number - 1)
+        if case == "unknown change":
+            service.index_of(COLLECTION).updated.clear()
+        return announce(None, before._replace(owned=before.owned - {gained}, positions=positions))
+
+    async with simulated_owner(tmp_path) as owner:
+        service, announce = owner.service, owner.service._announce
+        await owner.say("Grey wolf")
+        assert await load(owner)
+        assert await quoted(owner, "wolf") == await quoted(owner, "wolf") == ["Grey wolf"]
+        service._announce = announce_as_reassignment
+        await owner.say("White wolf", id="Grey wolf")
+        assert (owner.searches.words.peek(ANN) is not None) == is_kept
+        assert await quoted(owner, "wolf") == ["White wolf"]
+
+
 @in_virtual_time
 async def test_the_scope_of_one_conversation_has_only_that(tmp_path):
     async with simulated_owner(tmp_path) as owner:
