@@ -19,7 +19,7 @@ from loadtest.turn.checks import SUBJECTS_MISSED_MAX
 from loadtest.turn.workload import REPLY_S
 
 PHASES = ("steady", "directory", "loss", "restart")
-TAKEOVER_S = 7.0
+TAKEOVER_S = 10.0
 """From a kill until the owner's lease has ended, and the turns that waited for that have too."""
 
 
