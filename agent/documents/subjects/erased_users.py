@@ -19,7 +19,6 @@ from agent.core.backoff import Backoff
 from agent.documents import damage
 from agent.documents.erasure.records import erasure_state, request_in
 from agent.documents.forwarding.forwarder import Forwarder, Operation
-from agent.documents.keys import DocumentKey
 from agent.documents.replica import ERASURES, Replica, decode_entry
 from agent.documents.replication.core.partitions import PARTITIONS
 from agent.documents.service import DocumentService
@@ -170,11 +169,12 @@ async def _follow_here(service: DocumentService, query: ErasuresQuery, peer: str
     page = await service.on_replica(PARTITION, partial(_read_page, query), fresh=True)
     if page.requested_at or page.more or not query.waits:
         return page
-    with suppress(TimeoutError):
-        async with asyncio.timeout(HOLD_S):
-            while service.serves(PARTITION) and service.state.clock(PARTITION, ERASURES) == seen:
-                with service.watching(DocumentKey(ERASURES, ""), is_prefix=True) as changed:
-                    await changed.wait()
+
+    def has_news() -> bool:
+        return not service.serves(PARTITION) or service.state.clock(PARTITION, ERASURES) != seen
+
+    # Every browser listener holds this request, so a watch would make a region without users count as having readers.
+    await service.wait_for(has_news, asyncio.get_running_loop().time() + HOLD_S)
     return page
 
 
