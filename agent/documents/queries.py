@@ -64,7 +64,8 @@ def responses_of(documents: list[Rendered]) -> list[DocumentItem]:
 def render(replica: Replica, key: DocumentKey, document: Document) -> Rendered:
     renderer = Renderer(replica.store.resolvers.get(key.collection, {}))
     value = encode(renderer.value(document.root) or {}) if document.exists else None
-    return Rendered(*key, value, encode(renderer.conflicts), etag(document), document.expires_at)
+    conflicts = encode(renderer.conflicts) if renderer.conflicts else b"[]"
+    return Rendered(key.collection, key.id, value, conflicts, etag(document), document.expires_at)
 
 
 class ExportPart(Struct, frozen=True, array_like=True):

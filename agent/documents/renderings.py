@@ -9,17 +9,31 @@ from msgspec import Struct
 
 from agent.documents import damage
 from agent.documents.cache import DocumentCache
+from agent.documents.crdt.document import Document
 from agent.documents.engine.worker import StorageWorker
 from agent.documents.keys import DocumentKey
 from agent.documents.queries import PAGE_BYTES, PREFETCH_DOCUMENTS, Rendered, render
 from agent.documents.replica import Replica
+from agent.documents.replication.core.partitions import partition_of
 from agent.documents.store import Need, Store
 
 STEP_BYTES: Final = 128 * 1024
-STEP_DOCUMENTS: Final = 2 * PREFETCH_DOCUMENTS
+STEP_DOCUMENTS: Final = 4 * PREFETCH_DOCUMENTS
 RENDERS_MAX: Final = 64
 """Reads from storage at a time. Each holds a copy of its document, whose size the byte budget learns only afterwards."""
+INDEX_KEY_OVERHEAD: Final = 64
 IndexFields = tuple[str, ...]
+
+
+class Step(NamedTuple):
+    """The documents that one job renders."""
+
+    keys: list[DocumentKey]
+    fields: IndexFields
+    """The index in which each rendering must have its keys."""
+    load_count: int
+    """How many are loaded at a time, which bounds memory. The batch has loaded the first ones."""
+    skips_damaged: bool
 
 
 class Rendering(Struct, gc=False):
@@ -30,6 +44,13 @@ class Rendering(Struct, gc=False):
     """The document can change only through a later batch of this agent."""
     index_keys: dict[IndexFields, list[bytes]]
     """Its keys in the indexes through which it has been queried."""
+
+    def memory_size(self) -> int:
+        size = self.size
+        for keys in self.index_keys.values():
+            for key in keys:
+                size += len(key) + INDEX_KEY_OVERHEAD
+        return size
 
 
 class Wanted(NamedTuple):
@@ -72,7 +93,7 @@ class Renderings:
             await self._wait_for_others(key)
             rendering = self._cached(key)
             if rendering is None:
-                (rendering,) = await self._step([key], (), skips_damaged=False)
+                (rendering,) = await self._step(Step([key], (), load_count=1, skips_damaged=False))
         assert rendering is not None
         return rendering
 
@@ -120,20 +141,25 @@ class Renderings:
             if page[start] is not None:
                 return start + 1
         missing = _next_missing(page, start, wanted.sizes)
-        renderings = await self._step(list(map(wanted.key, missing)), wanted.fields, skips_damaged=True)
+        keys = list(map(wanted.key, missing))
+        load_count = len(keys) if wanted.sizes else PREFETCH_DOCUMENTS
+        renderings = await self._step(Step(keys, wanted.fields, load_count, skips_damaged=True))
         for position, rendering in zip(missing, renderings, strict=False):
             page[position] = rendering
         return missing[len(renderings) - 1] + 1
 
-    async def _step(self, keys: list[DocumentKey], fields: IndexFields, *, skips_damaged: bool) -> list[Rendering | None]:
+    async def _step(self, step: Step) -> list[Rendering | None]:
         """Render the first of the documents, and as many more as fit into a step."""
+        keys = step.keys
         ended = asyncio.Event()
         in_flight = self._in_flight
         for key in keys:
             in_flight.setdefault(key, ended)
         try:
-            job = partial(_render_some, self._worker.engine.store, keys, fields, skips_damaged=skips_damaged)
-            renderings = await self._worker.submit(job, need=[Need(key) for key in keys])
+            job = partial(_render_some, self._worker.engine.store, step)
+            needs = [Need(key) for key in keys[: step.load_count]]
+            # A batch first applies the received changes to the documents that it is told about. With `fresh`, it applies all.
+            renderings = await self._worker.submit(job, need=needs, fresh=len(needs) < len(keys))
             for key, rendering in zip(keys, renderings, strict=False):
                 if rendering is not None and rendering.is_settled and in_flight.get(key) is ended:
                     self._keep(key, rendering)
@@ -148,47 +174,47 @@ class Renderings:
         earlier = self._cache.get(key)
         if earlier is not None:
             rendering.index_keys |= earlier.index_keys
-        keys_size = sum(len(index_key) + 64 for index_keys in rendering.index_keys.values() for index_key in index_keys)
-        self._cache.put(key, rendering, rendering.size + keys_size)
+        self._cache.put(key, rendering, rendering.memory_size())
 
 
 def _next_missing(page: list[Rendering | None], start: int, sizes: Sequence[int]) -> list[int]:
-    """The positions of the documents that one step loads."""
+    """The positions of the documents that one step may render."""
     missing: list[int] = []
     stored_bytes = 0
-    count_max = STEP_DOCUMENTS if sizes else PREFETCH_DOCUMENTS
     for position in range(start, len(page)):
         if page[position] is None:
             stored_bytes += sizes[position] if sizes else 0
-            if missing and (stored_bytes > STEP_BYTES or len(missing) == count_max):
+            if missing and (stored_bytes > STEP_BYTES or len(missing) == STEP_DOCUMENTS):
                 break
             missing.append(position)
     return missing
 
 
-def _render_some(store: Store, keys: list[DocumentKey], fields: IndexFields, *, skips_damaged: bool) -> list[Rendering | None]:
-    """Runs on the storage thread."""
+def _render_some(store: Store, step: Step) -> list[Rendering | None]:
+    """Runs on the storage thread. A damaged document is None."""
     renderings: list[Rendering | None] = []
+    replicas = [store.replica(partition_of(key.id)) for key in step.keys]
     size = 0
-    for key in keys:
-        replica = store.replica(key.partition)
+    for position, (key, replica) in enumerate(zip(step.keys, replicas, strict=True)):
+        if position and position % step.load_count == 0:
+            store.prefetch(step.keys[position : position + step.load_count])
         try:
-            rendering = _render(replica, key, fields)
+            document = replica.document(key)
+            rendering = _rendering(replica, key, document, step.fields)
         except damage.DAMAGE as error:
             damage.report(replica, key, error)
-            if not skips_damaged:
+            if not step.skips_damaged:
                 raise
             renderings.append(None)
             continue
         renderings.append(rendering)
-        size += rendering.size
+        size += max(rendering.size, document.size)
         if size > STEP_BYTES:
             break
     return renderings
 
 
-def _render(replica: Replica, key: DocumentKey, fields: IndexFields) -> Rendering:
-    document = replica.document(key)
+def _rendering(replica: Replica, key: DocumentKey, document: Document, fields: IndexFields) -> Rendering:
     rendered = render(replica, key, document)
     index_keys = {fields: replica.store.indexes[key.collection].keys(fields, document)} if fields else {}
     return Rendering(rendered, replica.version(key), rendered.size(), replica.is_settled(key), index_keys)

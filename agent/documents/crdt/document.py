@@ -14,16 +14,82 @@ from agent.documents.stored_names import MarkerPath
 
 EMPTY_MARKER: Final = "empty"
 """The key of a register beside the time to live, which makes a document exist without fields."""
+Slots = dict[Kind, dict[str, dict[EntryId, Entry]]]
+"""Entries by kind, key and ID."""
+_NO_SLOTS: Final[Slots] = {}
+"""Shared, so a field replaces it before it adds to it."""
+_REGISTER: Final = Kind.REGISTER
+_LOG: Final = Kind.LOG
+_TOMBSTONE: Final = Kind.TOMBSTONE
 
 
 class Field:
-    """A node of the tree. It has either children or entries of one kind, unless concurrent writes disagreed about its type."""
+    """A node of the tree. It has either children or entries of one kind, unless concurrent writes disagreed about its type.
 
-    __slots__ = ("children", "slots")
+    Most fields hold one register and nothing else. That is kept in `register`, which saves three dictionaries.
+    """
+
+    __slots__ = ("_slots", "children", "register")
 
     def __init__(self) -> None:
         self.children: dict[str, Field] = {}
-        self.slots: dict[Kind, dict[str, dict[EntryId, Entry]]] = {}
+        self.register: Entry | None = None
+        """Set if and only if a register is the field's only entry."""
+        self._slots = _NO_SLOTS
+
+    @property
+    def slots(self) -> Slots:
+        """For reading only."""
+        entry = self.register
+        return self._slots if entry is None else {_REGISTER: {entry.key: {entry.id: entry}}}
+
+    @property
+    def has_entries(self) -> bool:
+        return self.register is not None or len(self._slots) > 0
+
+    def add(self, entry: Entry) -> int:
+        """Returns how many other entries have its kind and key."""
+        if not self.has_entries and entry.kind == _REGISTER:
+            self.register = entry
+            return 0
+        slot = self._writable_slots().setdefault(entry.kind, {}).setdefault(entry.key, {})
+        others = len(slot)
+        slot[entry.id] = entry
+        self._collapse()
+        return others
+
+    def remove(self, entry: Entry) -> int:
+        """Returns how many other entries have its kind and key."""
+        if self.register is not None:
+            self.register = None
+            return 0
+        by_key = self._slots[entry.kind]
+        slot = by_key[entry.key]
+        del slot[entry.id]
+        others = len(slot)
+        if not others:
+            del by_key[entry.key]
+        if not by_key:
+            del self._slots[entry.kind]
+        self._collapse()
+        return others
+
+    def declare_log(self) -> None:
+        """Keep the field's type known although none of its events is loaded."""
+        self._writable_slots().setdefault(Kind.LOG, {})[""] = {}
+
+    def _writable_slots(self) -> Slots:
+        self._slots = self.slots if self.has_entries else {}
+        self.register = None
+        return self._slots
+
+    def _collapse(self) -> None:
+        """Move a register that has become the only entry to `register`."""
+        if len(self._slots) == 1 and len(self._slots.get(_REGISTER, ())) == 1:
+            registers = self.entries(_REGISTER)
+            if len(registers) == 1:
+                self.register = registers[0]
+                self._slots = _NO_SLOTS
 
     def entries(self, kind: Kind, key: str | None = None) -> list[Entry]:
         slots = self.slots.get(kind, {})
@@ -33,21 +99,24 @@ class Field:
 
     def walk(self) -> Iterator[Entry]:
         """The entries of this field and all fields below it."""
-        for kind in self.slots:
+        if self.register is not None:
+            yield self.register
+        for kind in self._slots:
             yield from self.entries(kind)
         for child in self.children.values():
             yield from child.walk()
 
     def events(self) -> Iterator[Entry]:
         """A log's events, unordered. Of events with one ID, the earliest counts, since it precedes the replies to all of them."""
-        return (min(slot.values(), key=Entry.order) for slot in self.slots.get(Kind.LOG, {}).values() if slot)
+        return (min(slot.values(), key=Entry.order) for slot in self._slots.get(Kind.LOG, {}).values() if slot)
 
     def has_conflict(self) -> bool:
-        if not self.slots:
-            return False
-        if len(self.slots) + bool(self.children) > 1:
+        slots = self._slots
+        if len(slots) == 0:
+            return self.register is not None and len(self.children) > 0
+        if len(slots) > 1 or self.children:
             return True
-        return Kind.MULTI_VALUE in self.slots and len({entry.value for entry in self.entries(Kind.MULTI_VALUE)}) > 1
+        return Kind.MULTI_VALUE in slots and len({entry.value for entry in self.entries(Kind.MULTI_VALUE)}) > 1
 
 
 class Document:
@@ -101,9 +170,10 @@ class Document:
         """The field at `path`, or a detached empty one."""
         field = self.root
         for name in path:
-            if name not in field.children:
+            child = field.children.get(name)
+            if child is None:
                 return Field()
-            field = field.children[name]
+            field = child
         return field
 
     def markers(self, path: FieldPath) -> list[Entry]:
@@ -145,7 +215,7 @@ class Document:
     def applies_verbatim(self, adds: Iterable[Entry]) -> bool:
         """Whether `apply` would only insert these entries: none is a tombstone, or covered by one."""
         for entry in adds:  # noqa: SIM110 (a generator costs twice as much)
-            if entry.kind == Kind.TOMBSTONE or self._is_deleted(entry):
+            if entry.kind == _TOMBSTONE or self._is_deleted(entry):
                 return False
         return True
 
@@ -158,23 +228,23 @@ class Document:
         return self.apply(adds, removes)
 
     def insert(self, entry: Entry) -> None:
+        kind, path = entry.kind, entry.path
         self.entries[entry.id] = entry
         self.size += entry.size()
         self.stamp = max(self.stamp, entry.stamp)
-        if entry.kind == Kind.LOG:
-            self.event_counts[entry.path] = self.event_counts.get(entry.path, 0) + 1
-        if entry.kind == Kind.TOMBSTONE:
-            self._tombstones.setdefault(entry.path, {})[entry.id] = entry
+        if kind == _LOG:
+            self.event_counts[path] = self.event_counts.get(path, 0) + 1
+        if kind == _TOMBSTONE:
+            self._tombstones.setdefault(path, {})[entry.id] = entry
             return
-        if entry.path == expiry.PATH:
+        if path == expiry.PATH:
             (self.empty_markers if entry.key == EMPTY_MARKER else self.expiries)[entry.id] = entry
             return
-        branch = self._branch(entry.path)
-        slot = branch[-1].slots.setdefault(entry.kind, {}).setdefault(entry.key, {})
-        if slot and entry.kind == Kind.LOG:
+        branch = self._branch(path)
+        others = branch[-1].add(entry)
+        if others and kind == _LOG:
             self.duplicate_events += 1
-        slot[entry.id] = entry
-        self._reindex(entry.path, branch)
+        self._reindex(path, branch)
 
     def discard(self, entry_id: EntryId) -> bool:
         entry = self.entries.pop(entry_id, None)
@@ -193,32 +263,29 @@ class Document:
         if self.expiries.pop(entry_id, None) is not None or self.empty_markers.pop(entry_id, None) is not None:
             return True
         branch = self._branch(entry.path)
-        slots = branch[-1].slots[entry.kind]
-        del slots[entry.key][entry_id]
-        if not slots[entry.key]:
-            del slots[entry.key]
-        elif entry.kind == Kind.LOG:
+        others = branch[-1].remove(entry)
+        if others and entry.kind == _LOG:
             self.duplicate_events -= 1
-        if not slots:
-            del branch[-1].slots[entry.kind]
         self._reindex(entry.path, branch)
         return True
 
-    def swap(self, old: Entry, new: Entry) -> None:
-        """Replace a register by one with the same path and key, which leaves the tree as it is."""
-        slot = self.field(old.path).slots[old.kind][old.key]
-        del slot[old.id]
+    def swap(self, field: Field, old: Entry, new: Entry) -> None:
+        """Replace a field's only register by one with the same key, which leaves the tree as it is."""
+        field.register = new
         del self.entries[old.id]
-        slot[new.id] = new
         self.entries[new.id] = new
-        self.size += new.size() - old.size()
+        self.size += len(new.value) - len(old.value) + len(new.subject) - len(old.subject)
         self.stamp = max(self.stamp, new.stamp)
 
     def _branch(self, path: FieldPath) -> list[Field]:
-        branch = [self.root]
+        field = self.root
+        branch = [field]
         for name in path:
-            children = branch[-1].children
-            branch.append(children.get(name) or children.setdefault(name, Field()))
+            child = field.children.get(name)
+            if child is None:
+                child = field.children[name] = Field()
+            branch.append(child)
+            field = child
         return branch
 
     def _reindex(self, path: FieldPath, branch: list[Field]) -> None:
@@ -229,7 +296,7 @@ class Document:
                 self.conflicts.add(path[:depth])
             elif self.conflicts:
                 self.conflicts.discard(path[:depth])
-            if not field.slots and not field.children:
+            if not field.has_entries and not field.children:
                 del branch[depth - 1].children[path[depth - 1]]
 
     def _is_deleted(self, entry: Entry) -> bool:

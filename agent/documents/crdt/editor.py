@@ -105,12 +105,12 @@ class Editor:
         if not self._repeats_erased(path, data):
             self._insert_value(Kind.REGISTER, path, PLAIN, data, former, claims=claims)
 
-    def replace_plain(self, old: Entry, data: bytes) -> None:
+    def replace_plain(self, field: Field, old: Entry, data: bytes) -> None:
         """Replace a field's only entry, a plain value, by the same one or by one that is no array or object."""
         subject = old.subject if data == old.value else self._subject or old.subject
-        new = Entry(self._next_id(), Kind.REGISTER, old.path, PLAIN, data, self.stamp, self.stamp, subject)
+        new = Entry(self._next_id(), old.kind, old.path, PLAIN, data, self.stamp, self.stamp, subject)
         self._count += 1
-        self.document.swap(old, new)
+        self.document.swap(field, old, new)
         self.adds[new.id] = new
         if self.adds.pop(old.id, None) is None:
             self.removes[old.id] = old

@@ -52,7 +52,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
         return self.stamp, self.id
 
     def size(self) -> int:
-        return ENTRY_OVERHEAD + len(self.value) + len(self.key) + len(self.subject) + sum(map(len, self.path))
+        return ENTRY_OVERHEAD + len(self.value) + len(self.key) + len(self.subject) + len("".join(self.path))
 
 
 class Effect(Struct, frozen=True, array_like=True):

@@ -98,7 +98,7 @@ class PartialDocument(Document):
                 self._oldest_end[path] = oldest[-1]
             if newest := super().latest_events(path, self._range(path).newest):
                 self._newest_start[path] = newest[0]
-            branch[-1].slots.setdefault(Kind.LOG, {})[""] = {}  # keeps the field's type known when no event is loaded
+            branch[-1].declare_log()
             self._reindex(path, branch)
         self.size, self.stamp, self.event_counts = summary.size, summary.stamp, dict(summary.event_counts)
 

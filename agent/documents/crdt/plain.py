@@ -14,7 +14,6 @@ from agent.documents.crdt.render import Renderer, Resolvers
 FIELDS_MAX: Final = 10_000
 JsonObject = dict[str, Any]
 _NOTHING: Final = Former()
-_REGISTER: Final = Kind.REGISTER
 
 
 def check(value: JsonObject) -> None:
@@ -59,8 +58,9 @@ class Replacement:
     def run(self, value: JsonObject) -> None:
         editor = self._editor
         self._replace_map(editor.document.root, (), value)
-        if self._last_kept is not None and not editor.adds:
-            editor.replace_plain(self._last_kept, self._last_kept.value)  # every put gives the document a new entity tag
+        kept = self._last_kept
+        if kept is not None and not editor.adds:
+            editor.replace_plain(editor.document.field(kept.path), kept, kept.value)  # every put gives the document a new entity tag
 
     def _replace_map(self, field: Field, path: FieldPath, value: JsonObject) -> None:
         children = field.children
@@ -82,13 +82,13 @@ class Replacement:
         if data == old.value and self._keeps_unchanged:
             self._last_kept = old
         elif data == old.value or not isinstance(value, list):
-            self._editor.replace_plain(old, data)
+            self._editor.replace_plain(field, old, data)
         else:
             return False  # an array's elements may have different owners
         return True
 
     def _replace_other(self, field: Field, path: FieldPath, value: Any) -> None:
-        if not field.slots and _fits_map(path, value):
+        if not field.has_entries and _fits_map(path, value):
             self._replace_map(field, path, value)
         else:
             _put(self._editor, path, value, self._resolvers, claims=False)
@@ -96,15 +96,9 @@ class Replacement:
 
 def _plain_entry(field: Field) -> Entry | None:
     """The field's entry, if it has only one, and that was written as plain JSON."""
-    if field.children or len(field.slots) != 1:
+    entry = field.register
+    if entry is None or field.children or entry.key != PLAIN:
         return None
-    registers = field.slots.get(_REGISTER)
-    if registers is None or len(registers) != 1:
-        return None
-    slot = registers.get(PLAIN)
-    if slot is None or len(slot) != 1:
-        return None
-    (entry,) = slot.values()
     return entry
 
 
@@ -124,7 +118,7 @@ def _patch_fields(editor: Editor, path: FieldPath, changes: JsonObject, resolver
             editor.remove(below)
         elif not isinstance(change, dict):
             _put(editor, below, change, resolvers, claims=True)
-        elif field.children and not field.slots and (not change or _fits_map(below, change)):
+        elif field.children and not field.has_entries and (not change or _fits_map(below, change)):
             _patch_fields(editor, below, change, resolvers)
         else:
             merged = _merged(_current(editor, below, resolvers), change)
@@ -169,10 +163,11 @@ def put_fields(editor: Editor, path: FieldPath, value: JsonObject, resolvers: Re
 def _put(editor: Editor, path: FieldPath, value: Any, resolvers: Resolvers, *, claims: bool) -> None:
     """Replace one field. A counter, set, log, text or list that already has the value keeps its type."""
     field = editor.document.field(path)
-    is_typed = len(field.slots) == 1 and Kind.REGISTER not in field.slots and not field.has_conflict()
+    slots = field.slots
+    is_typed = len(slots) == 1 and Kind.REGISTER not in slots and not field.has_conflict()
     if is_typed and encode_value(_current(editor, path, resolvers)) == encode_value(value):
         return
-    if field.children and not field.slots and _fits_map(path, value):
+    if field.children and not field.has_entries and _fits_map(path, value):
         put_fields(editor, path, value, resolvers, claims=claims)
         return
     former = former_of(field)

@@ -31,13 +31,16 @@ MISSING: Final = object()
 def value_at(document: Document, path: FieldPath, resolvers: Resolvers) -> object:
     """The decoded value of a field, which may lie inside a register's object, or MISSING."""
     field, depth = document.root, 0
-    while depth < len(path) and field.children and not field.slots:
+    while depth < len(path) and field.children and not field.has_entries:
         if path[depth] not in field.children:
             return MISSING
         field, depth = field.children[path[depth]], depth + 1
     if not depth:
         return MISSING
-    value = decode(encode(Renderer(resolvers).value(field, path[:depth])))
+    if field.register is not None and not field.children:
+        value = decode(field.register.value)
+    else:
+        value = decode(encode(Renderer(resolvers).value(field, path[:depth])))
     for name in path[depth:]:
         value = value.get(name, MISSING) if isinstance(value, dict) else MISSING
     return value
@@ -62,14 +65,24 @@ class Renderer:
         self.conflicts: list[Conflict] = []
 
     def value(self, field: Field, path: FieldPath = ()) -> object:
-        values = [self._leaf(field, kind, path) for kind in sorted(field.slots)]
+        values = [self._leaf(field, kind, path) for kind in sorted(field.slots)] if field.has_entries else []
         if field.children:
-            values.append({name: self.value(field.children[name], (*path, name)) for name in sorted(field.children)})
+            values.append(self._map(field.children, path))
         if len(values) < 2:
             return values[0] if values else None
         self.conflicts.append(Conflict(path, values, "concurrent writes of different types"))
         latest = max(field.walk(), key=Entry.order)
         return values[sorted(field.slots).index(latest.kind) if latest.path == path else -1]
+
+    def _map(self, children: dict[str, Field], path: FieldPath) -> dict[str, object]:
+        values: dict[str, object] = {}
+        for name in sorted(children):
+            child = children[name]
+            if child.register is not None and not child.children:
+                values[name] = Raw(child.register.value)
+            else:
+                values[name] = self.value(child, (*path, name))
+        return values
 
     def _leaf(self, field: Field, kind: Kind, path: FieldPath) -> object:
         entries = field.entries(kind)

@@ -17,6 +17,10 @@ from agent.documents.stored_names import IndexName
 _NULL: Final = encode_key(None)
 
 
+def _key_of(value: object) -> bytes:
+    return encode_key(value) if isinstance(value, (int, float, str)) else _NULL
+
+
 class CollectionIndex[ReplicaT]:
     """All indexes of one collection. An extension may add terms in a subclass."""
 
@@ -63,18 +67,19 @@ class CollectionIndex[ReplicaT]:
         has_array = False
         for field in fields:
             value = self._value(document, tuple(field.split(".")))
-            members = [value]
             if isinstance(value, list) and value and not has_array:
-                members = value
+                parts = set(map(_key_of, value))
                 has_array = True
-            parts = {encode_key(member) if isinstance(member, int | float | str) else _NULL for member in members}
+            else:
+                parts = {_key_of(value)}
             keys = [key + part for key in keys for part in parts]
         return sorted(keys)
 
     def _value(self, document: Document, path: FieldPath) -> object:
         """Must not depend on which events are loaded."""
-        if any(log[: len(path)] == path[: len(log)] for log in document.event_counts):
-            return MISSING
+        for log in document.event_counts:
+            if log[: len(path)] == path[: len(log)]:
+                return MISSING
         return value_at(document, path, self._resolvers)
 
 

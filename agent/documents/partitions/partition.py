@@ -1,7 +1,6 @@
 """One partition, as its owner holds it."""
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import Decoder, encode
@@ -44,13 +43,15 @@ _UNFINISHED_WORK: Final = (
 decode_position = Decoder(Position).decode
 
 
-@dataclass(slots=True)
 class Loaded:
-    document: Document
-    version: dict[str, int]
-    unread_writes: int = 0
-    is_archived: bool = False
-    """It is an erasure record without rows of its own."""
+    """A document in memory, with the version of its row."""
+
+    def __init__(self, document: Document, version: dict[str, int], unread_writes: int = 0, *, is_archived: bool = False) -> None:
+        self.document = document
+        self.version = version
+        self.unread_writes = unread_writes
+        self.is_archived = is_archived
+        """It is an erasure record without rows of its own."""
 
     def covers(self, selection: Selection | None) -> bool:
         """Whether it has the selected events, or with None all."""

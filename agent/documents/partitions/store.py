@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import DecodeError
 from msgspec.msgpack import Decoder
@@ -28,7 +28,6 @@ from agent.documents.storage.database import (
     ConfigurationError,
     FencedError,
     ReopenError,
-    Row,
     StorageError,
 )
 from agent.documents.store import (
@@ -55,6 +54,8 @@ MERGE_PAUSE_MAX_S: Final = 0.1
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.2
 """While changes wait for other owners' partitions, the positions are read again after a delay that doubles between these."""
+_POSITION: Final = int(Found.POSITION)
+_CHANGE: Final = int(Found.CHANGE)
 _decode_summary = Decoder(Summary).decode
 
 
@@ -385,10 +386,9 @@ class PartitionedStore(Store):
                 partition.loaded[key] = loaded
                 continue
             wanted = selections[partition.server]
-            merged = wanted.setdefault(key, Selection())
-            if merged is None or selection is None:
+            if selection is None:
                 wanted[key] = None  # the whole document
-            else:
+            elif (merged := wanted.setdefault(key, Selection())) is not None:
                 merged.include(selection)
         found: dict[int, Position] = {}
         for _, server in self._working_servers():
@@ -427,11 +427,11 @@ class PartitionedStore(Store):
         lookup = Lookup(server.numbers if positions else [], [], [(key.id, request) for key, request in requests])
         for key, selection in selections.items():
             lookup.add_document(partition_of(key.id), key, selection)
-        if any((partition_of(key.id), *key) in server.rows.documents for key in selections):
+        if server.rows.documents and any((partition_of(key.id), *key) in server.rows.documents for key in selections):
             server.flush()  # the cache has dropped a document that this batch changed
-        documents: list[list[Row]] = [[] for _ in selections]
+        documents: list[list[Any]] = [[] for _ in selections]
         for kind, index, data in server.database.read_batch(lookup):
-            if kind == Found.POSITION:
+            if kind == _POSITION:
                 position = decode_position(data)
                 last_seen = server.numbers[index]
                 if last_seen > 0 and position.number < last_seen:
@@ -440,8 +440,8 @@ class PartitionedStore(Store):
                 server.numbers[index] = position.number
                 if position.number > found.get(index, self.view.positions[index]).number:
                     found[index] = position
-            elif kind != Found.CHANGE:
-                documents[index].append((kind, data))
+            elif kind != _CHANGE:
+                documents[index].append(data)
             else:
                 key, _ = requests[index]
                 change = decode_change(data)
@@ -596,20 +596,24 @@ def _is_loaded(partition: Partition, change: Change) -> bool:
     return partition.find(DocumentKey(change.collection, change.document)) is not None
 
 
-def _assemble(rows: list[Row], selection: Selection | None) -> Loaded | Selection | None:
-    """None if the document must be loaded on its own, and a selection if it must be loaded again with that."""
+def _assemble(rows: list[Any], selection: Selection | None) -> Loaded | Selection | None:
+    """Decode a document's version, summary and entries.
+
+    None if the document must be loaded on its own, and a selection if it must be loaded again with that.
+    """
     if not rows:
         return Loaded(Document(), {})
     if len(rows) == 1:
         return None
     try:
-        version = decode_version(rows[0][1])
-        summary = _decode_summary(rows[1][1])
-        distinct = dict.fromkeys(data for _, data in rows[2:])
-        entries = [decode_entry(data) for data in distinct]
+        version = decode_version(rows[0])
+        if selection is None:
+            return Loaded(Document([decode_entry(data) for data in rows[2:]]), version)
+        summary = _decode_summary(rows[1])
+        entries = [decode_entry(data) for data in dict.fromkeys(rows[2:])]
     except DecodeError, ValueError:
         return None  # a damaged row then fails only the jobs that need it
-    if selection is not None and summary.event_counts:
+    if summary.event_counts:
         partial = PartialDocument(entries, summary, selection)
         if partial.hidden and summary.duplicates and summary.duplicates != selection.duplicates:
             return selection.with_duplicates(summary.duplicates)

@@ -16,6 +16,7 @@ from agent.documents.keys import DocumentKey
 
 PREFETCH_BYTES_MAX: Final = 256 * 1024
 """A batch leaves out larger documents, unless it needs only some of their events. They load one at a time, which bounds memory."""
+_LOG: Final = Kind.LOG
 DocumentLookup = tuple[int, str, str, int, list[tuple[int, int, int]], list[int], list[EntryId]]
 """Partition, collection, ID, and 0 to load it whole. Otherwise: the hash of its entries outside logs, each log's hash with the number of
 oldest and newest events, event hashes, and entry IDs."""
@@ -58,7 +59,7 @@ class Lookup(Struct):
 
     def add_document(self, part: int, key: DocumentKey, selection: Selection | None) -> None:
         if selection is None:
-            self.documents.append((part, *key, 0, [], [], []))
+            self.documents.append((part, key.collection, key.id, 0, [], [], []))
             return
         logs = [(repeated_name_hash(key, path), events.oldest, selection.newest_rows(path)) for path, events in selection.logs.items()]
         keys = [name_hash(key, path, event) for path, events in selection.logs.items() for event in events.keys]
@@ -84,21 +85,23 @@ class Rows:
 
     def add_entries(self, part: int, key: DocumentKey, entries: Iterable[Entry]) -> None:
         collection, name = key
+        outside_logs = repeated_name_hash(key)
         for entry in entries:
-            if entry.kind == Kind.LOG:
+            log: object = outside_logs
+            event: object = None
+            if entry.kind == _LOG:
                 log = repeated_name_hash(key, entry.path)
                 event = name_hash(key, entry.path, entry.key)
-            else:
-                log = repeated_name_hash(key)
-                event = None
-            row_key = (part, collection, name, *entry.id)
+            origin, sequence, item = entry.id
             data = encode(entry)
-            self.entries[row_key] = *row_key, log, event, entry.stamp, entry.subject or None, data
+            row = part, collection, name, origin, sequence, item, log, event, entry.stamp, entry.subject or None, data
+            self.entries[part, collection, name, origin, sequence, item] = row
             self.size += len(data)
 
     def remove_entries(self, part: int, key: DocumentKey, ids: Iterable[EntryId]) -> None:
-        for entry_id in ids:
-            row_key = part, *key, *entry_id
+        collection, name = key
+        for origin, sequence, item in ids:
+            row_key = part, collection, name, origin, sequence, item
             if self.entries.pop(row_key, None) is None:
                 self.removed.append(row_key)
 

@@ -6,11 +6,12 @@ import shutil
 import sqlite3
 import time
 from contextlib import closing, suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, ClassVar, Final
 
-from agent.documents.storage.batches import PREFETCH_BYTES_MAX, Found, Lookup, Rows
+from agent.documents.storage.batches import PREFETCH_BYTES_MAX, DocumentLookup, Found, Lookup, Rows
 from agent.documents.storage.database import Database, FencedError, RejectedError, Row, StorageError
 from agent.documents.storage.formats import format_of
 from agent.documents.stored_names import FlagPrefix
@@ -41,10 +42,20 @@ _DOCUMENT: Final = "part = ? AND collection = ? AND document = ?"
 _ENTRY: Final = f"{_DOCUMENT} AND origin = ? AND sequence = ? AND item = ?"
 _ENTRIES: Final = "SELECT data FROM partition_entries"
 _ORDERED: Final = f"{_ENTRIES} INDEXED BY partition_entries_order WHERE {_DOCUMENT} AND log = ?"
-ROWS_PER_INSERT: Final = 50
+_VERSION: Final = int(Found.VERSION)
+_SUMMARY: Final = int(Found.SUMMARY)
+_DOCUMENTS_OF: Final = (
+    "SELECT column1, version, summary, size, events FROM (VALUES {}) CROSS JOIN partition_documents"
+    " ON part = column2 AND collection = column3 AND id = column4"
+)
+_ENTRIES_OF: Final = (
+    f"SELECT {Found.ENTRY:d}, column1, data FROM (VALUES {{}}) CROSS JOIN partition_entries"
+    " ON part = column2 AND collection = column3 AND document = column4"
+)
+ROWS_PER_STATEMENT: Final = 50
 _ENTRY_VALUES: Final = "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _INSERT_ENTRY: Final = f"INSERT INTO partition_entries VALUES {_ENTRY_VALUES}"
-_INSERT_ENTRIES: Final = f"INSERT INTO partition_entries VALUES {', '.join([_ENTRY_VALUES] * ROWS_PER_INSERT)}"
+_INSERT_ENTRIES: Final = f"INSERT INTO partition_entries VALUES {', '.join([_ENTRY_VALUES] * ROWS_PER_STATEMENT)}"
 _DELETE_ENTRIES: Final = f"DELETE FROM partition_entries WHERE {_DOCUMENT} AND origin = ? AND sequence = ? AND item BETWEEN ? AND ?"
 BYTES_MAX: Final = 24 * 1024 * 1024
 """A deletion first writes the pages that it frees to the write-ahead log, and a document may have 16 MiB."""
@@ -82,6 +93,11 @@ class Reserve:
                 self.is_held = True
             except OSError:
                 self.release()
+
+
+def _placeholders(columns: int, rows: int) -> str:
+    row = ", ".join("?" * columns)
+    return ", ".join([f"({row})"] * rows)
 
 
 def _item_ranges(entries: list[Row]) -> list[list[object]]:
@@ -169,35 +185,52 @@ class SqliteDatabase(Database):
 
     def read_batch(self, lookup: Lookup) -> list[Row]:
         found: list[Row] = []
-
-        def select(kind: Found, index: int, statement: str, *parameters: object) -> None:
-            found.extend((kind, index, data) for (data,) in self.query(statement, *parameters))
-
         for part, known in enumerate(lookup.positions):
-            select(Found.POSITION, part, "SELECT data FROM positions WHERE part = ? AND number != ?", part, known)
-        for index, (*key, base, logs, events, ids) in enumerate(lookup.documents):
-            statement = "SELECT version, summary, size, events FROM partition_documents WHERE part = ? AND collection = ? AND id = ?"
-            for version, summary, size, count in self.query(statement, *key):
-                found.append((Found.VERSION, index, version))
-                is_partial = bool(base and count)
-                if size > PREFETCH_BYTES_MAX and not is_partial:
-                    continue
-                found.append((Found.SUMMARY, index, summary))
-                if not is_partial:
-                    select(Found.ENTRY, index, f"{_ENTRIES} WHERE {_DOCUMENT}", *key)
-                    continue
-                select(Found.ENTRY, index, _ORDERED, *key, base)
-                for log, oldest, newest in logs:
-                    select(Found.ENTRY, index, f"{_ORDERED} ORDER BY stamp, origin, sequence, item LIMIT ?", *key, log, oldest)
-                    statement = f"{_ORDERED} ORDER BY stamp DESC, origin DESC, sequence DESC, item DESC LIMIT ?"
-                    select(Found.ENTRY, index, statement, *key, log, newest)
-                for event in events:
-                    statement = f"{_ENTRIES} INDEXED BY partition_entries_event WHERE {_DOCUMENT} AND event = ?"
-                    select(Found.ENTRY, index, statement, *key, event)
-                for entry_id in ids:
-                    select(Found.ENTRY, index, f"{_ENTRIES} WHERE {_ENTRY}", *key, *entry_id)
+            found += self._select(Found.POSITION, part, "SELECT data FROM positions WHERE part = ? AND number != ?", part, known)
+        for start in range(0, len(lookup.documents), ROWS_PER_STATEMENT):
+            found += self._read_documents(lookup.documents, start)
         for index, request in enumerate(lookup.requests):
-            select(Found.CHANGE, index, "SELECT data FROM partition_changes WHERE document = ? AND request = ?", *request)
+            found += self._select(Found.CHANGE, index, "SELECT data FROM partition_changes WHERE document = ? AND request = ?", *request)
+        return found
+
+    def _select(self, kind: Found, index: int, statement: str, *parameters: object) -> list[Row]:
+        return [(kind, index, data) for (data,) in self.query(statement, *parameters)]
+
+    def _read_documents(self, documents: list[DocumentLookup], start: int) -> list[Row]:
+        """One statement finds the documents from `start` on, and one more the entries of all those that are loaded whole."""
+        found: list[Row] = []
+        keys: list[object] = []
+        for index, (part, collection, name, _, _, _, _) in enumerate(documents[start : start + ROWS_PER_STATEMENT], start):
+            keys += index, part, collection, name
+        whole: list[object] = []
+        for index, version, summary, size, event_count in self._query_each(_DOCUMENTS_OF, keys):
+            part, collection, name, base, _, _, _ = documents[index]
+            found.append((_VERSION, index, version))
+            if base and event_count:
+                found.append((_SUMMARY, index, summary))
+                found += self._read_selected(index, documents[index])
+            elif size <= PREFETCH_BYTES_MAX:
+                found.append((_SUMMARY, index, summary))
+                whole += index, part, collection, name
+        return found + self._query_each(_ENTRIES_OF, whole)
+
+    def _query_each(self, statement: str, keys: list[object]) -> list[Row]:
+        """`keys` has four values for each document."""
+        return self.query(statement.format(_placeholders(4, len(keys) // 4)), *keys) if keys else []
+
+    def _read_selected(self, index: int, document: DocumentLookup) -> list[Row]:
+        *key, base, logs, events, ids = document
+        select = partial(self._select, Found.ENTRY, index)
+        found = select(_ORDERED, *key, base)
+        for log, oldest, newest in logs:
+            if oldest:
+                found += select(f"{_ORDERED} ORDER BY stamp, origin, sequence, item LIMIT ?", *key, log, oldest)
+            if newest:
+                found += select(f"{_ORDERED} ORDER BY stamp DESC, origin DESC, sequence DESC, item DESC LIMIT ?", *key, log, newest)
+        for event in events:
+            found += select(f"{_ENTRIES} INDEXED BY partition_entries_event WHERE {_DOCUMENT} AND event = ?", *key, event)
+        for entry_id in ids:
+            found += select(f"{_ENTRIES} WHERE {_ENTRY}", *key, *entry_id)
         return found
 
     def write_batch(self, rows: Rows) -> None:
@@ -223,9 +256,9 @@ class SqliteDatabase(Database):
 
     def _insert_entries(self, entries: list[Row]) -> None:
         """Each statement gives up the interpreter lock, and must then wait for a busy event loop. So it takes many rows."""
-        grouped = len(entries) - len(entries) % ROWS_PER_INSERT
-        for start in range(0, grouped, ROWS_PER_INSERT):
-            self._connection.execute(_INSERT_ENTRIES, list(chain.from_iterable(entries[start : start + ROWS_PER_INSERT])))
+        grouped = len(entries) - len(entries) % ROWS_PER_STATEMENT
+        for start in range(0, grouped, ROWS_PER_STATEMENT):
+            self._connection.execute(_INSERT_ENTRIES, list(chain.from_iterable(entries[start : start + ROWS_PER_STATEMENT])))
         self._connection.executemany(_INSERT_ENTRY, entries[grouped:])
 
     def begin(self, *, write: bool) -> None:
@@ -367,16 +400,16 @@ def _copy(source: Path, target: Path) -> None:
         if existing.exists():
             raise StorageError(f"{existing} already exists")
     with scratch.directory(target.parent) as folder:
-        partial = folder / FILE_NAME
-        partial.touch(0o600)
+        unfinished = folder / FILE_NAME
+        unfinished.touch(0o600)
         try:
             uri = f"{source.resolve().as_uri()}?mode=ro"
             with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as original:
                 if original.execute("PRAGMA auto_vacuum").fetchall() == [(0,)]:
                     original.execute("PRAGMA auto_vacuum = INCREMENTAL")  # applies to the copy, which can then shrink
                 original.execute("PRAGMA secure_delete = ON")  # or the copy's split pages keep stale rows, which no erasure reaches
-                original.execute("VACUUM INTO ?", (str(partial),))
-            with closing(sqlite3.connect(partial, isolation_level=None)) as copy:
+                original.execute("VACUUM INTO ?", (str(unfinished),))
+            with closing(sqlite3.connect(unfinished, isolation_level=None)) as copy:
                 copy.execute("PRAGMA secure_delete = ON")
                 if copy.execute("PRAGMA quick_check").fetchall() != [("ok",)]:
                     raise StorageError(f"{source} is corrupt")
@@ -389,5 +422,5 @@ def _copy(source: Path, target: Path) -> None:
                     copy.execute("INSERT OR IGNORE INTO flags VALUES (?, '')", (FlagPrefix.FROM_BACKUP,))
         except sqlite3.Error as error:
             raise StorageError(f"cannot copy the document store {source}: {error}") from None
-        partial.replace(target)
+        unfinished.replace(target)
     sync_directory(target.parent)

@@ -13,6 +13,8 @@ from agent.documents.changes.listing import FROM_START, Listing
 from agent.documents.crdt.editor import Editor
 from agent.documents.forwarding.forwarder import Forwarder
 from agent.documents.keys import DocumentKey
+from agent.documents.queries import PREFETCH_DOCUMENTS
+from agent.documents.renderings import Wanted
 from agent.documents.replica import Write
 from agent.documents.storage.sqlite import SqliteDatabase
 from tests.documents.integration.store.test_service import running
@@ -62,6 +64,25 @@ def test_large_page_lets_other_jobs_run_and_misses_nothing(tmp_path):
             assert first.more and submit.call_count >= len(first.documents) / 3
             rest = await page(listing, first.cursor)
             assert sorted(document.id for document in first.documents + rest.documents) == sorted(f"user-{n}" for n in range(60))
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("value_bytes", "documents_per_job"), [(10, 100), (100_000, 2)])
+def test_a_job_loads_further_documents_only_while_they_are_small(tmp_path, value_bytes, documents_per_job):
+    async def scenario():
+        async with listing_of(tmp_path) as (service, _):
+            names = [f"user-{number}" for number in range(100)]
+            await asyncio.gather(*(put(service, name, name + "x" * value_bytes) for name in names))
+            store = service.worker.engine.store
+            await service.worker.submit(store.documents.clear)
+            read_batch = store.database.read_batch = Mock(wraps=store.database.read_batch)
+            step = service.renderings._step = Mock(wraps=service.renderings._step)
+            found = await service.renderings.read_page(Wanted("notes", names))
+            for name, rendering in zip(names, found, strict=False):
+                assert rendering.document.value == b'{"value":"%b"}' % (name.encode() + b"x" * value_bytes)
+            assert len(found) == step.call_count * documents_per_job
+            assert max(len(call.args[0].documents) for call in read_batch.call_args_list) == PREFETCH_DOCUMENTS
 
     asyncio.run(scenario())
 
