@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from agent import native
 
-READS_BEFORE_ATTACHING: Final = 8
-"""A connection that ends sooner would not repay the system calls that attach it."""
+USES_BEFORE_ATTACHING: Final = 8
+"""Reads or writes. A connection that ends sooner would not repay the system calls that attach it."""
 
 _NATIVE: Final[Any] = native.load()
 _POLLERS: Final[dict[asyncio.AbstractEventLoop, Any]] = {}
@@ -64,6 +64,7 @@ class BatchedSocket:
         self._socket: Any = None
         """The native `Socket`, while attached."""
         self._reads = 0
+        self._writes = 0
         self._error: BaseException | None = None
         self._is_ending = False
 
@@ -75,7 +76,7 @@ class BatchedSocket:
 
     def data_received(self, data: bytes) -> None:
         self._reads += 1
-        if self._reads == READS_BEFORE_ATTACHING:
+        if self._reads == USES_BEFORE_ATTACHING:
             self._reads = 0
             # Not at once: a cancelled `create_connection` may be about to close the descriptor without calling `connection_lost`.
             asyncio.get_running_loop().call_soon(self._attach)
@@ -153,10 +154,13 @@ class BatchedSocket:
     # -- transport
 
     def write(self, data: Any) -> None:
-        if self._socket is None:
-            self._transport.write(data)
-        else:
+        if self._socket is not None:
             self._socket.write(data)
+            return
+        self._transport.write(data)
+        self._writes += 1
+        if self._writes == USES_BEFORE_ATTACHING:  # such as a client that only receives a stream of events
+            asyncio.get_running_loop().call_soon(self._attach)
 
     def writelines(self, pieces: Any) -> None:
         if self._socket is None:

@@ -35,6 +35,8 @@ class ListenerContext:
         """This agent's listen addresses. A transparent connection to one of them would loop."""
         self.plans: dict[bytes, RequestPlan] = {}
         """Plans of simple heads by request line and authority (`pipeline.plan_for`). Valid only for the table in `plans_of`."""
+        self.host_plans: dict[bytes, RequestPlan] = {}
+        """The same by authority alone, for services without routes or a cache. All their requests have one plan."""
         self.plans_of: object = None
         self.plans_authority = b""
         """The authority implied by plan keys that omit one."""

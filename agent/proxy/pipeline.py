@@ -71,43 +71,49 @@ def plan_for(listener_context: ListenerContext, head: RequestHead) -> RequestPla
     plan = head.memo
     if head.memo_of is listener_context.table and isinstance(plan, RequestPlan):
         return plan
-    table = listener_context.table
-    known: RequestPlan | None = None
-    # No field but the host affects the plan of a POST, which never reads the cache.
-    simple = head.method == b"POST" or (
-        not head.flags & _PLAN_VARIES and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
-    )
     if head.method == b"CONNECT":
         return _tunnel_plan(listener_context, head)
-    if simple and not table.by_fields and len(head.line) <= PLAN_LINE_BYTES_MAX:
-        if listener_context.plans_of is not table or len(listener_context.plans) >= PLANS_MAX:
-            listener_context.plans = {}
-            listener_context.plans_of = table
-            listener_context.plans_authority = head.authority
-        # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
-        key = head.line if head.authority == listener_context.plans_authority else b"%b %b" % (head.line, head.authority)
-        if head.flags & f.SITE and listener_context.plans_have_keys:
-            key += site_key_suffix(head)
-        known = listener_context.plans.get(key)
-        if known is None:
-            known = _plan(listener_context, head)
-            if listener_context.plans_have_keys or not known.cacheable:
-                listener_context.plans[key] = known
-            else:
-                listener_context.plans_have_keys = True
-    else:
-        known = _plan(listener_context, head)
+    table = listener_context.table
+    if listener_context.plans_of is not table or len(listener_context.plans) + len(listener_context.host_plans) >= PLANS_MAX:
+        listener_context.plans = {}
+        listener_context.host_plans = {}
+        listener_context.plans_of = table
+        listener_context.plans_authority = head.authority
+    known = listener_context.host_plans.get(head.authority)
+    if known is None:
+        known = _plan_by_line(listener_context, head)
     head.prefix = b""
     head.memo = known
     head.memo_of = table
     return known
 
 
+def _plan_by_line(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
+    # No field but the host affects the plan of a POST, which never reads the cache.
+    simple = head.method == b"POST" or (
+        not head.flags & _PLAN_VARIES and head.minor == 1 and (not head.flags & f.CONNECTION or head.options is KEEP_ALIVE_ONLY)
+    )
+    if not simple or listener_context.table.by_fields or len(head.line) > PLAN_LINE_BYTES_MAX:
+        return _plan(listener_context, head)
+    # The parser has already hashed the request line, so the first authority seen uses that alone as its key.
+    key = head.line if head.authority == listener_context.plans_authority else b"%b %b" % (head.line, head.authority)
+    if head.flags & f.SITE and listener_context.plans_have_keys:
+        key += site_key_suffix(head)
+    plan = listener_context.plans.get(key)
+    if plan is None:
+        plan = _plan(listener_context, head)
+        if listener_context.plans_have_keys or not plan.cacheable:
+            listener_context.plans[key] = plan
+        else:
+            listener_context.plans_have_keys = True
+    return plan
+
+
 def _tunnel_plan(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
     """The plan of a CONNECT. Never memoised, because it depends on the service's current endpoints."""
     if listener_context.kind == INGRESS:
         return RequestPlan(None, None)  # a tunnel would bypass routes, limits and plugins
-    plan = _plan(listener_context, head)
+    plan = _plan_toward(listener_context, head, listener_context.table.match(head))
     if plan.target is not None and listener_context.kind == EGRESS and listener_context.path.unmatched_pass:
         if is_other_port(head.authority.decode("latin-1"), plan.target, listener_context.table, listener_context.path.clusters):
             return RequestPlan(None, None)
@@ -115,7 +121,11 @@ def _tunnel_plan(listener_context: ListenerContext, head: RequestHead) -> Reques
 
 
 def _plan(listener_context: ListenerContext, head: RequestHead) -> RequestPlan:
-    return _plan_toward(listener_context, head, listener_context.table.match(head))
+    routes = listener_context.table.service_of(head.authority.decode("latin-1"))
+    plan = _plan_toward(listener_context, head, routes.match(head) if routes is not None else None)
+    if routes is not None and not routes.routes and plan.policy is not None and not plan.policy.cache.enabled:
+        listener_context.host_plans[head.authority] = plan
+    return plan
 
 
 def _plan_toward(listener_context: ListenerContext, head: RequestHead, target: RouteTarget | None) -> RequestPlan:

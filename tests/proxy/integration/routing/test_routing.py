@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from tests.harness.agent import AgentProcess
@@ -340,3 +341,19 @@ def test_name_is_resolved_and_reset_is_reported() -> None:
             assert json.loads(client.get("/", "web.local").body)["by"] == "web"
             reset = client.get("/", "closing.local")
             assert (reset.status, reset.header("x-pilotfish-reason")) == (502, "UC")
+
+
+def test_a_reload_gives_routes_to_a_service_that_had_none() -> None:
+    with named("web") as upstream:
+        service: dict[str, Any] = {"hosts": ["web.local"], "endpoints": [upstream.address]}
+        with AgentProcess({"services": {"web": service}}) as agent, httpx.Client(base_url=agent.url, trust_env=False) as http:
+
+            def statuses(host: str) -> list[int]:
+                return [http.get(path, headers={"Host": host}).status_code for path in ("/a", "/closed", "/b")]
+
+            assert statuses("web.local") == [200, 200, 200]
+            assert statuses("other.local") == [404, 404, 404]
+            routes = [{"match": {"path": "/closed"}, "respond": {"status": 410}}]
+            agent.write({**agent.config, "services": {"web": {**service, "routes": routes}}})
+            agent.post("/reload")
+            assert statuses("web.local") == [200, 410, 200]
