@@ -22,6 +22,8 @@ from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 
 SCHEMA = "CREATE TABLE scores (user_id bigint, id bigint, mark text, PRIMARY KEY (user_id, id))"
+TARGET = 0.1
+"""The highest acceptable ratio."""
 _ids = itertools.count(100_000)
 
 
@@ -44,17 +46,17 @@ def insert_ms(pid, url, rows):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rows", type=int, nargs="+", default=[1000, 10_000])
+    parser.add_argument("--rows", type=int, nargs="+", default=[1000, 30_000])
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     release = builds.ROOT / builds.RELEASE_FOLDER
     with ExitStack() as stack:
         server = stack.enter_context(PostgresServer())
         routers = start(stack, server, sys.executable, builds.ROOT), start(stack, server, release / ".venv/bin/python", release)
-        print("| Rows | Router, ms | Relative to the last release |\n|---|---|---|")
+        print("| Rows | Router, ms | Relative to the last release | Target |\n|---|---|---|---|")
         for rows in options.rows:
             ours, theirs = interleaved(options.rounds, *(partial(insert_ms, *one, rows) for one in routers))
-            print(f"| {rows} | {statistics.median(ours):.0f} | {ratio(ours, theirs)} |", flush=True)
+            print(f"| {rows} | {statistics.median(ours):.0f} | {ratio(ours, theirs)} | {TARGET} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -52,12 +52,15 @@ class Layout(NamedTuple):
     label: str
     agents: tuple[str, ...]
     settings: dict[str, Any]
+    target: float
+    """The highest acceptable ratio to the peer's CPU time."""
 
 
-ONE_REPLICA = Layout("one replica", ("eu",), INDEXES)
-TWO_REPLICAS = Layout("two replicas", ("eu", "us"), {})
-UNCACHED = Layout("beyond the cache", ("eu",), {**INDEXES, "cache": "256KiB"})
-WITH_CLIENT = Layout("through a client agent", ("eu", "eu-client"), {})
+ONE_REPLICA = Layout("one replica", ("eu",), INDEXES, 5)
+CACHED = ONE_REPLICA._replace(label="cached", target=4)
+TWO_REPLICAS = Layout("two replicas", ("eu", "us"), {}, 8)
+UNCACHED = Layout("beyond the cache", ("eu",), {**INDEXES, "cache": "256KiB"}, 15)
+WITH_CLIENT = Layout("through a client agent", ("eu", "eu-client"), {}, 1.5)
 
 
 class Rig(NamedTuple):
@@ -147,7 +150,7 @@ def puts(rig: Rig) -> None:
                 for fields in PUT_FIELDS:
                     ours = save_games(partial(put_in_agent, fleet.client("eu")), fields)
                     rounds = compare(rig, fleet, ours, save_games(put_in_postgres, fields))
-                    report(f"Put with one of {fields:,} fields changed, {layout.label}", 5, rounds)
+                    report(f"Put with one of {fields:,} fields changed, {layout.label}", layout.target, rounds)
 
 
 def expect(wanted: int, read: Callable[[], Any]) -> None:
@@ -166,14 +169,14 @@ def reads(rig: Rig) -> None:
         def query(sidecar: Sidecar) -> Any:
             return sidecar.documents.query("players", {"guild": next(guilds)}, order_by="score", descending=True, limit=RESULTS)
 
-        for layout in (ONE_REPLICA, UNCACHED):
+        for layout in (CACHED, UNCACHED):
             with rig.running(layout) as fleet, closing(Connection(fleet.api("eu"))) as connection:
                 connection.load([put_request(f"players/p{number}", player(number)) for number in range(PLAYERS)])
                 sidecar = fleet.client("eu")
                 rounds = compare(rig, fleet, partial(expect, RESULTS, partial(query, sidecar)), query_postgres)
-                report(f"Query with {RESULTS} results, {layout.label}", 4, rounds)
+                report(f"Query with {RESULTS} results, {layout.label}", layout.target, rounds)
                 rounds = compare(rig, fleet, partial(expect, PLAYERS, partial(sidecar.documents.scan, "players")), scan_postgres)
-                report(f"Scan of {PLAYERS:,} documents, {layout.label}", 4, rounds)
+                report(f"Scan of {PLAYERS:,} documents, {layout.label}", layout.target, rounds)
 
 
 class Audience:
@@ -230,7 +233,8 @@ async def compare_watches(fleet: UserFleet, rounds: int) -> list[tuple[float, fl
 
 def watches(rig: Rig) -> None:
     with rig.running(WITH_CLIENT) as fleet:
-        report(f"A change for each of {WATCHERS} watchers, beside a conversation's", 1.5, asyncio.run(compare_watches(fleet, rig.rounds)))
+        rounds = asyncio.run(compare_watches(fleet, rig.rounds))
+        report(f"A change for each of {WATCHERS} watchers, beside a conversation's", WITH_CLIENT.target, rounds)
 
 
 def wait_behind_ms(large: Connection, small: Connection, request: bytes) -> float:

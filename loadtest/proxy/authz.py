@@ -4,7 +4,6 @@ The added latency is a proxy's p99 minus that of the same clients calling the au
 """
 
 import argparse
-import re
 import sys
 import tempfile
 from contextlib import ExitStack
@@ -19,6 +18,7 @@ from loadtest.harness.authz_server import TOKEN
 from loadtest.harness.processes import CLIENT_CORE, PROXY_CORE, Process, cpu_s, free_port, get, until
 from loadtest.harness.upstream import Upstream
 from loadtest.proxy.proxies import Proxy, ProxyEnvironment, SkippedProxy, find
+from loadtest.proxy.recipes import add_recipe
 from loadtest.proxy.tables import markdown
 
 ADDED_P99_MAX_MS: Final = 5.0
@@ -45,10 +45,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _add_recipe(config: dict[str, Any], folder: Path, port: int) -> None:
-    page = (builds.ROOT / "docs/guides/plugin-recipes.md").read_text(encoding="utf-8")
-    code, entry = re.findall(r"<!-- recipe: authorize -->\n```python\n(.*?)```\n\n```yaml\n(.*?)```", page, re.DOTALL)[0]
-    (folder / "authorize.py").write_text(code, encoding="utf-8")
-    config.update(yaml.safe_load(entry))
+    add_recipe("authorize", config, folder)
     config["services"]["authz"] = {"hosts": ["authz"], "endpoints": [f"127.0.0.1:{port}"]}
     del config["services"]["web"]["cache"]
 

@@ -11,7 +11,6 @@ from loadtest.proxy.chain import Settings
 from loadtest.proxy.proxies import Proxy
 
 PATH: Final = "/v1/chat/completions"
-MESSAGES: Final = 200
 _TEXT: Final = 'the ranger looks at a map of the northern pass and says "we leave before dawn", while rain falls.\n'
 
 
@@ -24,9 +23,11 @@ def chat_request(messages: int) -> bytes:
 
 
 class ModelCalls(Settings):
+    messages = 200
+
     def __init__(self, folder: Path, upstream_port: int) -> None:
         body = folder / "chat.json"
-        body.write_bytes(chat_request(MESSAGES))
+        body.write_bytes(chat_request(self.messages))
         self.environ = {"LOADTEST_BODY_FILE": str(body)}
 
     def configure_agent(self, config: dict[str, Any], role: str) -> None:
