@@ -21,7 +21,7 @@ from loadtest.harness import builds, processes
 from tests.harness.postgres.server import PostgresServer
 from tests.harness.postgres.sharded import ShardedDatabase
 
-SCHEMA = "CREATE TABLE scores (user_id bigint, id bigint, mark text, PRIMARY KEY (user_id, id))"
+SCHEMA = "CREATE TABLE scores (user_id bigint, id bigint, PRIMARY KEY (user_id, id))"
 TARGET = 0.1
 """The highest acceptable ratio."""
 _ids = itertools.count(100_000)
@@ -37,7 +37,8 @@ def start(stack, server, python, directory):
 
 
 def insert_ms(pid, url, rows):
-    sql = "INSERT INTO scores VALUES " + ",".join(f"({number % 500},{next(_ids)},'x')" for number in range(rows))
+    """With a third column, the last release refuses 30,000 rows."""
+    sql = "INSERT INTO scores VALUES " + ",".join(f"({number % 500},{next(_ids)})" for number in range(rows))
     with psycopg.connect(url, autocommit=True) as connection:
         before_s = processes.cpu_s(pid)
         connection.execute(sql)

@@ -107,13 +107,14 @@ SCENARIOS = {
     "relay": Scenario("TCP relay, 1 KiB", "wrk", "/plain/1k", 32, 1.0, RELAY),
     "relay-large": Scenario("TCP relay, 64 KiB", "wrk", "/plain/64k", 32, None, RELAY),
 }
-HAPROXY_TARGETS = {"production": 0.8, "get": 0.9, "post": 0.9, "grpc": 0.9, "event": 0.9}
+HAPROXY_TARGETS = {"production": 0.8, "get": 0.9, "post": 0.9, "grpc": 0.9, "grpc-serial": None, "event": 0.9}
+"""The scenarios that also run on HAProxy. With 1 MiB over gRPC, calls through version 2.6 end without their status."""
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """``python -m loadtest mtls``."""
     parser = commands.add_parser("mtls", help="CPU of a sidecar pair and of the TCP relay beside peers; exit 1 if a target is missed")
-    parser.add_argument("--peer", nargs="+", choices=PEERS, default=list(PEERS), help="HAProxy runs only as a pair (both)")
+    parser.add_argument("--peer", nargs="+", choices=PEERS, default=list(PEERS), help="HAProxy runs only some scenarios (both)")
     parser.add_argument("--scenario", help=f"of {', '.join(SCENARIOS)} (all)")
     parser.add_argument("--rounds", type=int, default=5, help="interleaved rounds (5)")
     parser.add_argument("--seconds", type=int, default=2, help="length of a round (2)")
@@ -134,7 +135,7 @@ def _run(options: argparse.Namespace) -> int:
     missed = False
     for name in names:
         scenario = SCENARIOS[name]
-        peers = [peer for peer in options.peer if peer == "envoy" or scenario.roles == PAIR]
+        peers = [peer for peer in options.peer if peer == "envoy" or name in HAPROXY_TARGETS]
         if not peers:
             continue
         rounds = _measure(scenario, peers, options)
