@@ -30,10 +30,10 @@ START_SLOWDOWN = 4.0
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m loadtest.full_cell", description=__doc__)
     parser.add_argument("--users", type=int, default=12_500, help="active users (default: %(default)s)")
-    parser.add_argument("--owners", type=int, default=16, help="owners in the home region (default: %(default)s)")
+    parser.add_argument("--owners", type=int, default=32, help="owners in the home region (default: %(default)s)")
     parser.add_argument("--clients", type=int, default=16, help="client agents, each with one backend (default: %(default)s)")
-    parser.add_argument("--backups", type=int, default=4, help="owners in the backup region (default: %(default)s)")
-    parser.add_argument("--slowdown", type=float, default=24, help="real seconds for each second of the run (default: %(default)s)")
+    parser.add_argument("--backups", type=int, default=8, help="owners in the backup region (default: %(default)s)")
+    parser.add_argument("--slowdown", type=float, default=32, help="real seconds for each second of the run (default: %(default)s)")
     parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, help="what happens, in this order (default: all)")
     parser.add_argument("--seconds", type=float, default=20, help="the length of the steady phase (default: %(default)s)")
     parser.add_argument("--restarts", type=int, default=0, help="end the rolling restart after this many owners (default: all)")
