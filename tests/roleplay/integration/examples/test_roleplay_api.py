@@ -335,7 +335,8 @@ def test_a_card_that_is_uploaded_during_the_erasure_is_refused(sign_up):
 
 
 def test_it_imports_only_the_sdk_and_aiohttp():
-    nodes = [node for path in (ROOT / "examples").rglob("*.py") for node in ast.walk(ast.parse(path.read_text()))]
+    paths = [path for path in (ROOT / "examples").rglob("*.py") if path.parent.name != "plugins"]  # those run inside the agent
+    nodes = [node for path in paths for node in ast.walk(ast.parse(path.read_text()))]
     modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom) and not node.level}
     modules |= {alias.name for node in nodes if isinstance(node, ast.Import) for alias in node.names}
     assert {module.partition(".")[0] for module in modules} - sys.stdlib_module_names == {"aiohttp", "pilotfish"}
