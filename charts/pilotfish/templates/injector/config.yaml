@@ -19,7 +19,7 @@
 {{- $standalone = omit $standalone "announce" "cluster" "consensus" }}
 {{- if not ($agent.control).coordinators }}{{ $_ := unset $standalone "control" }}{{ end }}
 {{- with $agent.documents }}{{ $_ := set $standalone "documents" (omit . "bind" "advertise") }}{{ end }}
-{{- if not (or ($agent.documents).data ($agent.documents).postgres) }}{{ $standalone = omit $standalone "documents" "chat" "rooms" }}{{ end }}
+{{- if not (or ($agent.documents).data ($agent.documents).postgres) }}{{ $standalone = omit $standalone "documents" "chat" "rooms" "completions" }}{{ end }}
 {{- range $name, $service := $standalone.services }}
 {{- if $service.discovered }}
 {{- $_ := unset $service "discovered" }}
