@@ -6,7 +6,7 @@ import re
 import pytest
 import yaml
 
-from tests.harness.kubernetes.chart import helm, rendered, rendered_once
+from tests.harness.kubernetes.chart import CHART, helm, rendered, rendered_once
 from tests.harness.kubernetes.company import COMPONENTS, EXTRAS, SPREAD, company_values, parent_chart
 
 
@@ -122,3 +122,13 @@ def test_sidecars_get_the_slim_image_unless_they_need_the_full_one(values, suffi
     objects = rendered({**values, "image": {"tag": "1", **values.get("image", {})}})
     (files,) = (one["data"] for one in objects if one["kind"] == "ConfigMap" and one["metadata"]["name"] == "pilotfish-injector")
     assert yaml.safe_load(files["injector.yaml"])["injector"]["image"].endswith(suffix)
+
+
+def test_only_the_platforms_sidecars_serve_completions():
+    services = {"llm": {"hosts": ["llm"], "endpoints": ["llm:8000"]}}
+    completions = {"upstream": "http://llm/v1", "model": "small"}
+    values = yaml.safe_load((CHART / "examples/production.yaml").read_text())
+    objects = rendered(values | {"injector": {"agentConfig": {"services": services, "completions": completions}}})
+    (files,) = (one["data"] for one in objects if one["kind"] == "ConfigMap" and one["metadata"]["name"] == "pilotfish-injector")
+    assert yaml.safe_load(files["agent.yaml"])["completions"] == completions
+    assert "completions" not in yaml.safe_load(files["alone.yaml"])
