@@ -128,7 +128,7 @@ class OurMember:
         self._loop = asyncio.get_running_loop()
         self._stopping = asyncio.Event()
         own = NodeState(self.name, socket.inet_aton(self.host), PORT, 1, 0, encode_tags({"role": "pilotfish"}))
-        self.core = PingCountingSwim(LOCAL, own, random.Random(self.name).random, time.monotonic(), encoded_size, lambda _join: self._state)
+        self.core = PingCountingSwim(LOCAL, own, random.Random(self.name).random, time.monotonic(), encoded_size, lambda: self._state)
         self.core.pings = {}
         self.driver = Driver(self.core, SocketTransport((self.host, PORT)), self.envelope, self._tell, Logger("error"))
         await self.driver.start()
