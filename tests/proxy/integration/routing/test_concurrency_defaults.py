@@ -3,7 +3,7 @@
 import pytest
 
 from agent.proxy.routing.config import Concurrency
-from agent.proxy.routing.gradient import GradientLimit
+from agent.proxy.routing.gradient import WINDOW_S, GradientLimit
 
 
 def windows(limit: GradientLimit, latency_s: float, in_flight: int, number: int, now: float) -> float:
@@ -11,7 +11,7 @@ def windows(limit: GradientLimit, latency_s: float, in_flight: int, number: int,
     for _ in range(number):
         for _ in range(50):
             limit.record(latency_s, in_flight)
-        now += limit.config.window
+        now += WINDOW_S
         limit.tick(now)
     return now
 
