@@ -22,7 +22,7 @@ from tests.across.compat.builds import Build
 
 OTHER_CELLS = 7
 USERS_PER_GENERATOR = 3200
-"""Each user has two sockets, and a process may open only so many files."""
+"""Each user has two sockets, which count against the open file limit of a process."""
 START_SLOWDOWN = 4.0
 """While agents start, they mostly wait for each other."""
 
