@@ -9,7 +9,7 @@ from msgspec.msgpack import Decoder, encode
 
 from agent.documents.partitions.store import PartitionedStore
 from agent.documents.replication.core.messages import PROTOCOL, Owners
-from agent.documents.replication.core.partitions import assign
+from agent.documents.replication.core.partitions import rebalance
 from agent.documents.storage.database import Database, RefusedError, StorageError
 
 LEASE_S: Final = 3.0
@@ -133,7 +133,9 @@ def balance(store: PartitionedStore, leases: Leases) -> None:
         by_name[own_name] = leases.own
     positions = store.view.positions
     store.holders = {position.owner: store.holders.get(position.owner, leases.read_at) for position in positions}
-    for number, name in enumerate(assign(frozenset(by_name))):
+    names = {lease: name for name, lease in by_name.items()}
+    holder_names = [names.get(position.owner, "") for position in positions]
+    for number, name in enumerate(rebalance(holder_names, frozenset(by_name))):
         wanted, holder, partition = by_name.get(name, leases.own), positions[number].owner, store.owned.get(number)
         # A lease that began after the list was read is missing from it too.
         has_ended = holder not in leases.candidates and (not holder or store.holders[holder] < leases.read_at)

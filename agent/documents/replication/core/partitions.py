@@ -65,6 +65,23 @@ def assign(agents: frozenset[str]) -> tuple[str, ...]:
     return tuple(owners)
 
 
+def rebalance(holders: Sequence[str], agents: frozenset[str]) -> list[str]:
+    """Each partition's next owner. A partition that moves loses its caches, so moves end once the loads differ by at most one.
+
+    Every move is to the preferred owner. So agents that see different holders never pass a partition back and forth.
+    """
+    preferred = assign(agents)
+    owners = [holder if holder in agents else preferred[number] for number, holder in enumerate(holders)]
+    loads = {agent: owners.count(agent) for agent in agents}
+    while loads and max(loads.values()) - min(loads.values()) > 1:
+        movable = [number for number in range(PARTITIONS) if owners[number] != preferred[number]]
+        moved = max(movable, key=lambda number: loads[owners[number]] - loads[preferred[number]])
+        loads[owners[moved]] -= 1
+        loads[preferred[moved]] += 1
+        owners[moved] = preferred[moved]
+    return owners
+
+
 @lru_cache(maxsize=4)
 def place(servers: int) -> tuple[int, ...]:
     """Each partition's database server. A new server takes its share from the fullest ones, and nothing else moves."""

@@ -1,6 +1,7 @@
 """Every agent, of any release, must compute the same partitions, origins, owners and servers."""
 
 from collections import Counter
+from random import Random
 
 import pytest
 
@@ -13,6 +14,7 @@ from agent.documents.replication.core.partitions import (
     place,
     qualify,
     rank,
+    rebalance,
     unapplied,
 )
 from tests.documents.unit.replication.builders import clock
@@ -71,6 +73,54 @@ def test_loads_of_agents_differ_by_at_most_one(count):
 def test_agents_of_all_releases_choose_the_same_owners():
     assert rank("eu/1", 0).hex() == "b083ab89b9edd6b8"
     assert "".join(assign(frozenset("abcde"))) == "cbbabaedadbaabececdedcdcbaeabdce"
+
+
+def count_moves(before, after):
+    return sum(old != new for old, new in zip(before, after, strict=True))
+
+
+@pytest.mark.parametrize(("count", "moves_max"), [(2, 64), (8, 76), (16, 66), (32, 64)])
+def test_a_rolling_restart_moves_few_partitions_of_the_other_owners(count, moves_max):
+    names = [f"eu/pilotfish-platform-{number}" for number in range(count)]
+    agents = frozenset(names)
+    owners = [""] * PARTITIONS
+    for started in range(count):
+        owners = rebalance(owners, frozenset(names[: started + 1]))
+    moves = 0
+    for name in names:
+        without = rebalance(owners, agents - {name})
+        moves += count_moves(owners, without)
+        owners = rebalance(without, agents)
+        moves += count_moves(without, owners)
+        assert name not in without
+        assert Counter(owners) == dict.fromkeys(names, PARTITIONS // count)
+    assert 2 * PARTITIONS <= moves <= moves_max
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_owners_that_act_in_any_order_reach_even_loads_also_beside_the_last_release(seed):
+    random = Random(seed)
+    names = [f"eu/{number}" for number in range(random.randint(1, 40))]
+    agents = frozenset(names)
+    of_last_release = random.sample(names, random.choice([0, len(names) // 2]))
+    owners = random.choices([*names, "", "eu/gone"], k=PARTITIONS)
+    moves = Counter()
+    for _ in range(PARTITIONS):
+        for name in random.sample(names, len(names)):
+            wanted = assign(agents) if name in of_last_release else rebalance(owners, agents)
+            for number, (holder, owner) in enumerate(zip(owners, wanted, strict=True)):
+                may_move = holder == name or (holder not in agents and owner == name)
+                if may_move and holder != owner:
+                    owners[number] = owner
+                    moves[number] += 1
+    assert rebalance(owners, agents) == owners
+    assert set(owners) <= agents
+    assert max(map(owners.count, names)) - min(map(owners.count, names)) <= 1
+    assert set(moves.values()) == {1}
+
+
+def test_no_agent_keeps_a_partition_once_none_accepts_any():
+    assert rebalance(["eu/1"] * PARTITIONS, frozenset()) == [""] * PARTITIONS
 
 
 @pytest.mark.parametrize("servers", range(2, 9))
