@@ -6,6 +6,7 @@ from typing import Any, Final, Protocol
 from agent.core.clocks.vector import Vector
 from agent.documents.keys import DocumentKey
 from agent.documents.replica import Replica
+from agent.documents.store import Need
 from agent.runtime.api.errors import NO, ApiError
 
 AT_HOME_PARAMETER: Final = "at_home"
@@ -22,6 +23,9 @@ def held_watch() -> ApiError:
 class Residency(Protocol):
     def check_write(self, replica: Replica, key: DocumentKey, subject: str = "") -> None:
         """Raise NotOwnerError, which routes the request again, if the document is in another cell or is leaving. Blocks."""
+
+    def needs_of_check(self, key: DocumentKey, subject: str) -> list[Need]:
+        """What `check_write` usually reads, so that the write's batch can load it with the document."""
 
     def is_away(self, replica: Replica, key: DocumentKey) -> bool:
         """Whether the document's home is another cell. Blocks."""

@@ -388,6 +388,8 @@ class DocumentService:
         self.note_reader()
         if self.residency is not None:
             edit = partial(_edit_at_home, self.residency, key, subject, edit)
+            if isinstance(need, Need):
+                need = [need, *self.residency.needs_of_check(key, subject)]
         if partition is None:
             partition = key.partition
         run = partial(_run_edit, key, edit)

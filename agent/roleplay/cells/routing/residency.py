@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.core.clocks.vector import Vector
 from agent.documents.cells.started import started_cells
-from agent.documents.interface.jobs import Replica
+from agent.documents.interface.jobs import Need, Replica
 from agent.documents.interface.owners import Operation
 from agent.documents.interface.service import NotOwnerError
 from agent.documents.keys import DocumentKey
@@ -42,6 +42,11 @@ class CellResidency:
         self._own: set[str] = set()
         self._foreign: set[str] = set()
         """The IDs of replicas."""
+
+    def needs_of_check(self, key: DocumentKey, subject: str) -> list[Need]:
+        name = names.name_of(key, subject)
+        record_key = records.key_of(name)
+        return [Need(record_key)] if name and record_key.partition == key.partition else []
 
     # -- on the storage thread
 

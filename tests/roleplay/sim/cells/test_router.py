@@ -8,6 +8,7 @@ import pytest
 
 from agent.documents.keys import DocumentKey
 from agent.documents.store import NotOwnerError
+from agent.roleplay.cells.directory import records
 from agent.roleplay.cells.directory.records import Home, Record, Stage
 from agent.roleplay.cells.routing.residency import CellResidency
 from agent.roleplay.cells.routing.router import Answer, Routed, Use
@@ -194,6 +195,16 @@ def test_the_store_accepts_writes_only_for_names_that_are_at_home_and_not_frozen
         unspread = DocumentKey("personas", chat)
         assert eu.commit(chat, partial(accepts, key=unspread))
         assert not eu.commit(chat, partial(residency.is_away, key=unspread))
+
+
+def test_a_write_loads_the_record_of_its_name_together_with_its_document(world, eu):
+    eu.say("ann/inn", "hello")
+    store = eu.service.worker.engine.store
+    world.run(eu.service.worker.submit(store.documents.clear))
+    with patch.object(store.servers[0], "query", wraps=store.servers[0].query) as query:
+        eu.say("ann/inn", "again")
+    assert [call for call in query.call_args_list if records.COLLECTION in call.args] == []
+    assert eu.texts("ann/inn") == ["hello", "again"]
 
 
 def residency_of(cell):
