@@ -1,6 +1,5 @@
 """Measures each process's share of a core, and the commits, during one phase of a run."""
 
-import os
 import time
 from statistics import median
 from typing import NamedTuple
@@ -26,8 +25,6 @@ class Reading(NamedTuple):
     """By kind, with the processes that have exited."""
     commits: dict[str, int]
     """By region."""
-    tree_cpu_s: float
-    """Of all the run's processes, with the load generators and the relays."""
     machine_idle_s: float
 
 
@@ -52,7 +49,7 @@ def read(fleet: CellFleet) -> Reading:
     servers = {kind: fleet.databases[region].process.pid for kind, region in DATABASES.items()}
     cpu_s |= {kind: _own_cpu_s(tree(pid)) for kind, pid in servers.items()}
     database_cpu_s = {kind: total_cpu_s(pid) for kind, pid in servers.items()}
-    return Reading(time.monotonic(), clocks.real_s(), cpu_s, database_cpu_s, commits, total_cpu_s(os.getpid()), psutil.cpu_times().idle)
+    return Reading(time.monotonic(), clocks.real_s(), cpu_s, database_cpu_s, commits, psutil.cpu_times().idle)
 
 
 def describe(before: Reading, after: Reading, turns: int) -> str:
@@ -77,8 +74,7 @@ def describe(before: Reading, after: Reading, turns: int) -> str:
     lines.append(f"commits per turn: {home:.2f} at home, {backup:.2f} at the backup")
     idle_share = (after.machine_idle_s - before.machine_idle_s) / real_s / (psutil.cpu_count() or 1)
     lines.append(f"{turns / seconds:.1f} turns a second for {seconds:.1f} s, which took {real_s:.0f} real seconds")
-    real_cores = (after.tree_cpu_s - before.tree_cpu_s) / real_s
-    lines.append(f"with its load generators, the run used {real_cores:.2f} real cores, and the machine was {idle_share:.0%} idle")
+    lines.append(f"the machine, which also runs the load generators, was {idle_share:.0%} idle")
     return "\n".join(lines)
 
 
