@@ -388,9 +388,14 @@ class Partition(Replica):
         while self._orphans:
             self.execute("DELETE FROM $snapshot_chunks WHERE {scope} AND stream = ?", self._orphans.pop())
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether it has a backlog of changes, or a snapshot to install."""
+        return self.congestion > 1.0 or bool(self.snapshots)
+
     def expected_changes(self) -> Iterator[Change]:
         """The changes that are likely to be ready once the positions have been read again."""
-        if self.congestion > 1.0 or self.snapshots:
+        if self.is_behind:
             return self.ready_changes()
         return self.inbox.ready(self.clocks, lambda waiting: True)
 

@@ -98,6 +98,8 @@ class PartitionedStore(Store):
         """Remote changes and snapshots are being applied, so no document is held back."""
         self.awaited_partition = 0
         """The last one in which a job had to wait for a snapshot."""
+        self.is_unread = False
+        """No client reads this replica, as the latest heartbeats have reported."""
         self._merges_at_once: set[int] = set()
         self._merge_at = 0.0
         self._used: set[Partition] = set()
@@ -266,15 +268,19 @@ class PartitionedStore(Store):
         fresh |= writes and bool(needs)
         if not fresh and (not needs or (has_lease and self._has_cached(needs))):
             return
-        expected = [change for partition in waiting for change in islice(partition.expected_changes(), APPLY_BATCH)]
         # A change must name the other owners' commits as causes, on whichever server. A batch without needs is there to read them all.
         has_other_owners = len(self.owned) < PARTITIONS
         needs_every_server = bool(waiting) or not (needs and has_lease) or (fresh and has_other_owners)
+        # Changes may wait for other owners through many batches. So a batch without needs loads only those that turn out to be ready.
+        expected = _first_changes(waiting, Partition.expected_changes) if needs or not has_other_owners else []
         self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared, of_every_server=needs_every_server)
         if len(self.servers) == 1:  # the whole batch then commits at once
             for partition in self.dirty:
                 if not partition.snapshots:
                     self.view.assume_received(partition.number, partition.received)
+        if waiting and not expected:
+            expected = _first_changes(waiting, Partition.ready_changes)
+            self._fetch(map(_need_of, expected), positions=False)
         self.is_applying = True
         try:
             applied = self._apply_ready(waiting, fetched=set(map(id, expected)))
@@ -301,10 +307,13 @@ class PartitionedStore(Store):
 
     @property
     def next_poll_s(self) -> float | None:
-        """When to run a batch even if no job arrives."""
-        if self._waiting_partitions():
-            return max(self._poll_at - self.environment.monotonic(), 0.0)
-        return None
+        """When to run a batch even if no job arrives. A replica without readers mostly leaves its polls to the heartbeats' batches."""
+        waiting = self._waiting_partitions()
+        if not waiting:
+            return None
+        may_wait = self.is_unread and not any(partition.is_behind for partition in waiting)
+        poll_at = self._poll_at + POLL_MAX_S if may_wait else self._poll_at
+        return max(poll_at - self.environment.monotonic(), 0.0)
 
     def _apply_ready(self, waiting: list[Partition], fetched: set[int]) -> bool:
         """Apply the changes and snapshots whose causes have arrived. Returns whether there were any.
@@ -581,6 +590,10 @@ class PartitionedStore(Store):
                 select += " AND substr(document, 1, 1) != ? LIMIT ?"
                 found += map(DocumentKey._make, server.query(select, first, last, skipped_prefix, EXPIRY_BATCH))
         return found
+
+
+def _first_changes(partitions: list[Partition], changes_of: Callable[[Partition], Iterable[Change]]) -> list[Change]:
+    return [change for partition in partitions for change in islice(changes_of(partition), APPLY_BATCH)]
 
 
 def _need_of(change: Change) -> Need:

@@ -128,8 +128,6 @@ class PartitionedReplicator(Replicator):
         """As of the last tick. The caller then runs `trim_logs` itself, in a commit that it shares."""
         self.readers_until = 0.0
         """Until when this owner has readers, by the environment's monotonic clock. The event loop sets it."""
-        self._is_unread = False
-        """What the latest heartbeats have reported."""
         self._unread_peers: set[str] = set()
         self._reaches_all = False
         """No replica depends on another to pass on this owner's changes and broadcasts."""
@@ -230,9 +228,10 @@ class PartitionedReplicator(Replicator):
 
     def _report_readers(self) -> None:
         """The first reader makes the peers send what they hold, without waiting for a tick."""
-        was_unread = self._is_unread
-        self._is_unread = not (self.has_readers or self._others_have_readers() or JOINING in self._store.flags)
-        if was_unread and not self._is_unread:
+        store = self._store
+        was_unread = store.is_unread
+        store.is_unread = not (self.has_readers or self._others_have_readers() or JOINING in store.flags)
+        if was_unread and not store.is_unread:
             for streams in self._streams.values():
                 streams.request_acknowledgements()
 
@@ -406,11 +405,11 @@ class PartitionedReplicator(Replicator):
                 held = held.difference(streams.peers_awaiting_control())
             if spent_s < CATCH_UP_S and streams.is_catching_up:
                 began = monotonic()
-                messages = streams.flush(is_unread=self._is_unread)
+                messages = streams.flush(is_unread=self._store.is_unread)
                 spent_s += monotonic() - began
                 self._streams[number] = self._streams.pop(number)
             else:
-                messages = streams.flush(catch_up=False, is_unread=self._is_unread)
+                messages = streams.flush(catch_up=False, is_unread=self._store.is_unread)
             for name, message in messages:
                 self._outbox.add(name, number, message)
         return self._outbox.take(held)
