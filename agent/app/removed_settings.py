@@ -37,13 +37,14 @@ REMOVED_SETTINGS: Final = {
     "HierarchyTiming": {"sync": "freshness is confirmed every two heartbeats"},
     "HotConfig": {"keys": "up to 64 keys are hot; raise `rate` to have fewer", "renew": "hot objects are refreshed every 2 s"},
     "HttpLimits": {
-        "header_count_max": "a message may have 128 headers",
+        "header_count_max": "a message may have 128 headers, or one for each 256 bytes of `head_bytes_max` if that is more",
         "target_bytes_max": "a target may have 16 KiB, or half of `head_bytes_max` if that is more",
     },
     "InsightsConfig": {"contain_retry_storms": "retry storms are always contained"},
     "Listen": {"backlog": "the kernel queues up to 4,096 connections"},
     "NamespaceConfig": {"weight": "`data_type` decides the weight"},
     "ObjectsConfig": {
+        "behind_entries_max": "the write-behind queue takes up to 10,000 values, within `behind_bytes_max`",
         "fill_lease": "a lease lasts 10 s, unless the request sets `lease`",
         "fill_wait": "a caller waits 5 s, unless the request sets `wait`",
         "namespaces_max": "up to 256 namespaces need no entry in `objects.namespaces`",
@@ -60,7 +61,6 @@ REMOVED_SETTINGS: Final = {
         "gap": "a visitor's session ends after five idle minutes",
         "keep": "a prefetched response counts as wasted after 30 s",
     },
-    "RateLimit": {"keys_max": "a limit keeps 10,000 buckets"},
     "RecoveryConfig": {
         "signals": "the coordinator acts on `memory`, `descriptors` and `pool`",
         "utilization_max": "the remaining replicas may average 80% of their capacity",

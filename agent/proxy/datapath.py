@@ -17,7 +17,7 @@ from agent.cache.http.store import CacheStore
 from agent.core.breaker import CircuitBreaker
 from agent.core.http.dates import format_http_date, parse_http_date
 from agent.core.http.fields import REQUEST_ID, TRACEPARENT
-from agent.core.http.head import HEADER_COUNT_MAX, RequestHead, ResponseHead, parse_request_head, target_limit
+from agent.core.http.head import RequestHead, ResponseHead, header_limit, parse_request_head, target_limit
 from agent.proxy.buffer_budget import BufferBudget
 from agent.proxy.cache.own_credentials import own_key_suffix
 from agent.proxy.downstream.connection_limiter import ConnectionLimiter
@@ -268,7 +268,7 @@ class DataPath:
         head = self.known_head(raw)
         if head is not None:
             return head
-        head = parse_request_head(raw, HEADER_COUNT_MAX, target_limit(self.http.head_bytes_max))
+        head = parse_request_head(raw, header_limit(self.http.head_bytes_max), target_limit(self.http.head_bytes_max))
         self._unique_heads = head.flags & (REQUEST_ID | TRACEPARENT) != 0
         if not self._unique_heads and len(raw) <= HEAD_BYTES_MAX:
             mark = hash(raw)

@@ -97,7 +97,6 @@ class ObjectService:
                 tier,
                 self.stats,
                 config.behind_delay,
-                config.behind_entries_max,
                 config.behind_bytes_max,
                 self._flushed,
                 self._on_superseded,

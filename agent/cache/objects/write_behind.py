@@ -23,6 +23,7 @@ from agent.cache.redis import layout
 from agent.cache.redis.interfaces import FAILOVER_WINDOW_S, Key, Older, Tier, TierError
 from agent.core.backoff import Backoff
 
+ENTRIES_MAX: Final = 10_000
 TOMBSTONES_MAX: Final = 50_000
 """Deletions and version floors that fit in a queue beyond its limit for values."""
 RECENT_MAX: Final = 20_000
@@ -61,7 +62,6 @@ class WriteBehindQueue:
         tier: Tier,
         stats: ObjectStats,
         delay_s: float,
-        entries_max: int,
         bytes_max: int,
         done: Callable[[Key, bytes], None],
         overtaken: Callable[[Key, bytes, bytes], None],
@@ -72,7 +72,6 @@ class WriteBehindQueue:
         self.bytes = 0
         self._stats = stats
         self._delay_s = delay_s
-        self._entries_max = entries_max
         self._bytes_max = bytes_max
         self._done = done
         self._superseded = overtaken
@@ -106,12 +105,12 @@ class WriteBehindQueue:
         queued = self.peek(key)
         if queued is not None and _rank(queued) >= _rank(data):
             return True
-        if tombstone and len(self) >= self._entries_max + TOMBSTONES_MAX:
+        if tombstone and len(self) >= ENTRIES_MAX + TOMBSTONES_MAX:
             self._collapse()
         held = self._failed if key in self._failed else self._waiting
         old = held.get(key)
         size = len(data) - (len(old.data) if old is not None else 0)
-        is_full = (old is None and len(self) >= self._entries_max) or self.bytes + size > self._bytes_max
+        is_full = (old is None and len(self) >= ENTRIES_MAX) or self.bytes + size > self._bytes_max
         if is_full and not tombstone:
             return False
         entry = QueuedWrite(key, data, ttl_ms, tombstone, self._loop.time())

@@ -241,6 +241,11 @@ def target_limit(head_bytes_max: int) -> int:
     return max(TARGET_BYTES_MAX, head_bytes_max // 2)
 
 
+def header_limit(head_bytes_max: int) -> int:
+    """The most fields in a head. It grows with the limit for heads too."""
+    return max(HEADER_COUNT_MAX, head_bytes_max // 256)
+
+
 def parse_request_head(raw: bytes, header_count_max: int = HEADER_COUNT_MAX, target_bytes_max: int = TARGET_BYTES_MAX) -> RequestHead:
     """Parse a request head, including its final empty line. Raises `BadMessage` with the response status."""
     lines = raw[:-4].split(b"\r\n")

@@ -5,7 +5,7 @@ from typing import Any
 
 from agent.core.http.body import RequestBody
 from agent.core.http.errors import BadMessage
-from agent.core.http.head import HEADER_COUNT_MAX, RequestHead, partial_head_error
+from agent.core.http.head import RequestHead, header_limit, partial_head_error
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.buffer_budget import pause_when_unsent
 from agent.proxy.cache.hit import answer_hit
@@ -251,7 +251,7 @@ class ClientConnection(Downstream):
         if head.has_body:
             http = self.path.http
             try:
-                self.body = RequestBody(head.content_length, http.body_bytes_max, http.head_bytes_max, HEADER_COUNT_MAX)
+                self.body = RequestBody(head.content_length, http.body_bytes_max, http.head_bytes_max, header_limit(http.head_bytes_max))
             except BadMessage as error:
                 self._refuse(error.status, flags.BODY_TOO_LARGE, error.reason)
                 return False

@@ -18,8 +18,8 @@ class HttpLimits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     sidecar_streams_max: Positive = 1024
     """HTTP/1 connections that share one mTLS connection between two sidecars. With 1 at either end, each has its own."""
     head_bytes_max: Size = 32_768
-    """Maximum size of the start line and headers. Larger requests get 431, as do those with more than 128 headers. The target may have
-    16 KiB or half of this, whichever is more (414)."""
+    """Maximum size of the start line and headers. Larger requests get 431. A head may have 128 fields, and a target 16 KiB (414).
+    Above the default, both limits grow in proportion."""
     heads_bytes_max: Size = 33_554_432
     """Maximum total size of incomplete request headers and pipelined requests. Above it, the connection that buffers most gets 408 or is
     closed."""

@@ -9,7 +9,7 @@ from agent.core.http import fields as f
 from agent.core.http.body import LAST_CHUNK
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field, decoded_field, make_field, parse_line
-from agent.core.http.head import HEADER_COUNT_MAX, RequestHead, ResponseHead, request_head, response_head, target_limit
+from agent.core.http.head import RequestHead, ResponseHead, header_limit, request_head, response_head, target_limit
 from agent.core.http.parse_cache import read_request_line
 from agent.proxy.error_responses import phrase
 from agent.proxy.http.config import HttpLimits
@@ -243,8 +243,9 @@ class RequestDecoder:
             size += len(field.line) + 2
         if size > limits.head_bytes_max:
             raise BadMessage(431, f"headers of {size} bytes; at most {limits.head_bytes_max} are accepted")
-        if len(fields) > HEADER_COUNT_MAX:
-            raise BadMessage(431, f"{len(fields)} field lines; at most {HEADER_COUNT_MAX} are accepted")
+        count_max = header_limit(limits.head_bytes_max)
+        if len(fields) > count_max:
+            raise BadMessage(431, f"{len(fields)} field lines; at most {count_max} are accepted")
         first = read_request_line(line, target_limit(limits.head_bytes_max))
         if not flags & f.CONTENT_LENGTH and (not ended or first.method in (b"POST", b"PUT", b"PATCH")):
             framing = _EMPTY_FIELD if ended else _CHUNKED_FIELD

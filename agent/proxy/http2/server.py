@@ -6,7 +6,7 @@ from typing import Final
 from agent.core.http.body import FORBIDDEN_TRAILERS
 from agent.core.http.errors import BadMessage
 from agent.core.http.fields import Field
-from agent.core.http.head import HEADER_COUNT_MAX
+from agent.core.http.head import header_limit
 from agent.proxy import error_responses, flags, pipeline
 from agent.proxy.buffer_budget import set_protocol
 from agent.proxy.cache.hit import answer_hit
@@ -127,7 +127,7 @@ class ServerStream(Downstream):
 
     def on_trailers(self, headers: Received) -> None:
         try:
-            trailers = parse_trailers(headers, self.path.http.head_bytes_max, HEADER_COUNT_MAX)
+            trailers = parse_trailers(headers, self.path.http.head_bytes_max, header_limit(self.path.http.head_bytes_max))
             self._count_trailers(trailers)
             self.request_trailers = [field for field in trailers if field.name not in FORBIDDEN_TRAILERS]
         except BadMessage as error:

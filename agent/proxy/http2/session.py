@@ -9,7 +9,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Any, Final
 
-from agent.core.http.head import HEADER_COUNT_MAX
+from agent.core.http.head import header_limit
 from agent.proxy.batched_socket import after_reads
 from agent.proxy.http.config import HttpLimits
 from agent.proxy.http.flow_control import INITIAL_WINDOW, ROUND_TRIP_MAX_S, PathEstimate, ReceiveWindow, WindowBudget
@@ -81,7 +81,7 @@ class Session:
         self.estimate.on_reclaimed = self.set_window
         self._opened_at = perf_counter()
         fatal_bytes = HEADER_BYTES_FATAL * (SHARED_FACTOR if shared else 1)
-        header_bytes_max = max(4 * limits.head_bytes_max + 128 * HEADER_COUNT_MAX, fatal_bytes)
+        header_bytes_max = max(4 * limits.head_bytes_max + 128 * header_limit(limits.head_bytes_max), fatal_bytes)
         engine = _new_engine(server, limits, header_bytes_max, shared)
         self._engine: Any = engine
         self._oversized = OversizedFields(PREFACE_BYTES if server else 0, header_bytes_max)

@@ -212,8 +212,9 @@ class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     burst: Count = 0
     """Bucket capacity. 0 means ``requests`` or ``tokens``."""
     key: str = ""
-    """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one. Beyond 10,000 buckets, the
-    least recently used is evicted."""
+    """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one."""
+    keys_max: Positive = 10_000
+    """Maximum number of buckets. The least recently used is evicted, so allow one for each key that an agent sees within ``per``."""
     shared: str = ""
     """A name for a ``tokens`` limit that holds across agents: all limits of that name share their buckets in the nearest Redis tier. While
     Redis is unreachable, each agent applies the limit alone."""

@@ -10,8 +10,6 @@ from agent.proxy.routing.path_patterns import resolved_path
 
 HELD: Final = -1.0
 """In place of a waiting time: the bucket is empty only because calls in flight hold tokens that they may return."""
-BUCKETS_MAX: Final = 10_000
-"""Buckets of one limit. The least recently used is evicted."""
 
 
 class Hold(NamedTuple):
@@ -42,6 +40,7 @@ class Limiter:
         kind, _, name = config.key.partition(":")
         self._kind = kind
         self._header = name.lower().encode("latin-1")
+        self._keys_max = config.keys_max
         self._buckets: OrderedDict[bytes, list[float]] = OrderedDict()
         self._held: dict[bytes, int] = {}
         self.waiting: dict[bytes, list[object]] = {}
@@ -72,7 +71,7 @@ class Limiter:
         buckets = self._buckets
         bucket = buckets.get(key)
         if bucket is None:
-            if len(buckets) >= BUCKETS_MAX:
+            if len(buckets) >= self._keys_max:
                 buckets.popitem(last=False)
             bucket = [self.burst, now]
             buckets[key] = bucket

@@ -7,7 +7,7 @@ from random import random
 from time import perf_counter
 from typing import Final
 
-from agent.core.http.head import HEADER_COUNT_MAX
+from agent.core.http.head import header_limit
 from agent.core.security import on_loopback
 from agent.proxy.routing import endpoint as outcome
 from agent.proxy.upstream.connection import (
@@ -240,7 +240,7 @@ class Pool(ConnectionHome):
 
     def _new_connection(self, user: AttemptHandler) -> UpstreamConnection:
         limits = self.limits
-        connection = UpstreamConnection(self, limits.head_bytes_max, HEADER_COUNT_MAX)
+        connection = UpstreamConnection(self, limits.head_bytes_max, header_limit(limits.head_bytes_max))
         connection.held = user.wants_tunnel() or user.wants_http2()
         if limits.age_max_s > 0.0:
             connection.retire_at = perf_counter() + limits.age_max_s * (1.0 - AGE_JITTER * random())

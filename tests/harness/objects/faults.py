@@ -11,8 +11,9 @@ from tests.harness.wait import wait_until
 
 BOUND_S = 7.0
 """The default `horizon` and `region_horizon`."""
-QUEUE_ENTRIES = 300
+QUEUE_BYTES = 8192
 """Smaller than the default, so that a short outage fills the queue."""
+FLOOD_OBJECTS = 600
 BURST_KEYS = 1_500
 """More than gossip sends in two seconds."""
 
@@ -69,7 +70,7 @@ def frozen_agent(campaign):
 def l2_outage(campaign):
     campaign.writers = campaign.site.members("eu")[:1]
     with refusing(campaign.site.near_link):
-        campaign.flood(campaign.writers[0], 2 * QUEUE_ENTRIES)
+        campaign.flood(campaign.writers[0], FLOOD_OBJECTS)
         yield
 
 
@@ -77,7 +78,7 @@ def l2_outage(campaign):
 def l3_outage(campaign):
     campaign.writers = campaign.site.members("eu")[:1]
     with refusing(campaign.site.far_link):
-        campaign.flood(campaign.writers[0], 2 * QUEUE_ENTRIES)
+        campaign.flood(campaign.writers[0], FLOOD_OBJECTS)
         yield
 
 

@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from agent.core.units import Duration, Positive, Share, Size
+from agent.core.units import Duration, Share, Size
 
 DataType = Literal["generic", "user_profile", "ai_persona_state", "session", "static", "derived", "configuration"]
 Write = Literal["through", "behind", "aside"]
@@ -100,10 +100,8 @@ class ObjectsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     """Settings for unconfigured namespaces."""
     strict: bool = False
     """Reject unconfigured namespaces with 404."""
-    behind_entries_max: Positive = 10_000
-    """Maximum entries in the write-behind queue. Further writes wait."""
     behind_bytes_max: Size = 32 * 1024 * 1024
-    """Maximum bytes in the write-behind queue."""
+    """Maximum bytes in the write-behind queue. Beyond that, or 10,000 values, further writes wait for their tiers."""
     behind_delay: Duration = 0.05
     """How long write-behind waits to coalesce writes to a key. This delay plus the tier's write latency is the data-loss window if the
     agent is killed."""

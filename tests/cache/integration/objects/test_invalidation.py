@@ -14,7 +14,7 @@ from tests.harness.objects.campaign import Campaign
 from tests.harness.objects.conditional_puts import conditional_puts
 from tests.harness.objects.faults import (
     BOUND_S,
-    QUEUE_ENTRIES,
+    QUEUE_BYTES,
     burst,
     frozen_agent,
     full_l2,
@@ -78,7 +78,7 @@ LAYERS = {Regions: {"l2", "l3"}, RegionsWithoutL3: {"l2"}, Peers: {"peer"}}
 
 def problems(deployment, seed, faults, environ=None, events=()):
     application = Application(seed)
-    objects = {"behind_entries_max": QUEUE_ENTRIES} if {l2_outage, l3_outage} & set(faults) else {}
+    objects = {"behind_bytes_max": QUEUE_BYTES} if {l2_outage, l3_outage} & set(faults) else {}
     with tempfile.TemporaryDirectory() as folder, Upstream(application.serve_page) as upstream:
         clocks = WallClocks(Path(folder))
         with deployment(upstream.address, objects, environ, clocks.wrapper) as site:

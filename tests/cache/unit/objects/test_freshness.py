@@ -100,7 +100,8 @@ def test_a_later_agent_honours_a_purge_that_no_agent_of_its_region_saw(make):
 @pytest.mark.parametrize("tombstones_max", [100, 2])
 def test_a_full_queue_keeps_every_invalidation(make, monkeypatch, way, tombstones_max):
     monkeypatch.setattr(write_behind, "TOMBSTONES_MAX", tombstones_max)
-    rig = make(l3=False, behind_entries_max=3)
+    monkeypatch.setattr(write_behind, "ENTRIES_MAX", 3)
+    rig = make(l3=False)
     a, tier = rig.agent("a"), rig.l2["eu"]
     rig.put(a, b"k", b"old")
     rig.put(a, b"k", b"unrelated", "other")

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from agent.cache.objects import write_behind
 from agent.cache.objects.codec import Zstd
 from agent.cache.objects.core import record as records
 from agent.cache.objects.core.config import NamespaceConfig
@@ -79,8 +80,9 @@ def test_write_behind_returns_immediately_and_coalesces(make: Make) -> None:
     assert a.stats.writes_lost == 0
 
 
-def test_write_behind_overflow_writes_through(make: Make) -> None:
-    rig = make(default=NamespaceConfig(write="behind", tiers=("l2",)), behind_delay=60.0, behind_entries_max=2)
+def test_write_behind_overflow_writes_through(make: Make, monkeypatch) -> None:
+    monkeypatch.setattr(write_behind, "ENTRIES_MAX", 2)
+    rig = make(default=NamespaceConfig(write="behind", tiers=("l2",)), behind_delay=60.0)
     a = rig.agent()
     for number in range(3):
         rig.put(a, b"%d" % number, b"v")
@@ -89,8 +91,9 @@ def test_write_behind_overflow_writes_through(make: Make) -> None:
 
 
 @pytest.mark.parametrize("is_queue_full", [False, True])
-def test_write_behind_from_a_slow_clock_invalidates_the_earlier_value(make: Make, is_queue_full: bool) -> None:
-    rig = make(default=NamespaceConfig(data_type="derived"), behind_delay=60.0, behind_entries_max=1)
+def test_write_behind_from_a_slow_clock_invalidates_the_earlier_value(make: Make, monkeypatch, is_queue_full: bool) -> None:
+    monkeypatch.setattr(write_behind, "ENTRIES_MAX", 1)
+    rig = make(default=NamespaceConfig(data_type="derived"), behind_delay=60.0)
     a, b = rig.agent("a"), rig.agent("b")
     rig.now += 2
     rig.put(a, b"k", b"old")

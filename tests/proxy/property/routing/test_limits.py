@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from agent.proxy.routing.cluster import RetryBudget, full_jitter_s
 from agent.proxy.routing.config import RateLimit
-from agent.proxy.routing.ratelimit import BUCKETS_MAX, Limiter
+from agent.proxy.routing.ratelimit import Limiter
 from tests.proxy.unit.routing.support import head_of
 
 EIGHTHS = st.integers(0, 40)
@@ -41,14 +41,10 @@ def test_bucket_matches_the_exact_model(requests: int, per: float, burst: int, c
 
 
 def test_buckets_are_bounded_by_lru() -> None:
-    limiter = Limiter(RateLimit(requests=1, per=3600.0, key="client"))
-    for number in range(BUCKETS_MAX - 2):
-        limiter.take(b"%d" % number, 0.0)
+    limiter = Limiter(RateLimit(requests=1, per=3600.0, key="client", keys_max=2))
     assert [limiter.take(key, 0.0) > 0 for key in (b"a", b"b", b"a")] == [False, False, True]
-    for number in range(BUCKETS_MAX - 2):
-        limiter.take(b"%d" % number, 0.0)
     assert limiter.take(b"c", 0.0) == 0.0  # evicts b
-    assert (len(limiter), limiter.take(b"a", 0.0) > 0, limiter.take(b"b", 0.0)) == (BUCKETS_MAX, True, 0.0)
+    assert (len(limiter), limiter.take(b"a", 0.0) > 0, limiter.take(b"b", 0.0)) == (2, True, 0.0)
 
 
 def test_bucket_key_sources() -> None:
