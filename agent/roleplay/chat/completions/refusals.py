@@ -29,16 +29,20 @@ _ABOUT_CONTENT: Final = re.compile(
     re.IGNORECASE,
 )
 _ABOUT_ACCOUNT: Final = re.compile(rb"key|auth|permission|access|denied|region|country|quota|credit|billing|<html", re.IGNORECASE)
+_STATUS_ALONE: Final = re.compile(rb'(?:^|")\s*(?:403:? )?forbidden\.?\s*(?:"|$)', re.IGNORECASE)
+"""A gateway or a firewall responds so to every request while it refuses the agent."""
 _OF_TEXT_HOOK: Final = b'"code": "refused"'
 """Those hooks have admitted the user's message already."""
 
 
 def refuses_content(status: int, error: bytes) -> bool:
-    """Whether an error blames what the prompt says. A 403 does, unless it names another reason."""
+    """Whether an error blames what the prompt says. A 403 does, unless it names another reason or only its status."""
     error = error[:ERROR_BYTES_MAX]
     if status not in (400, 403, 422, 451) or not error.strip() or _OF_TEXT_HOOK in error:
         return False
-    return _ABOUT_CONTENT.search(error) is not None or (status == 403 and _ABOUT_ACCOUNT.search(error) is None)
+    if _ABOUT_CONTENT.search(error):
+        return True
+    return status == 403 and not (_ABOUT_ACCOUNT.search(error) or _STATUS_ALONE.search(error))
 
 
 def anyone_refuses(status: int, error: bytes) -> bool:

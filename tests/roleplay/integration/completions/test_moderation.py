@@ -171,8 +171,9 @@ def test_a_message_that_the_provider_refuses_is_sent_only_once(rig, refusal, mod
     assert "gruesome" not in rig.exported() and "refused-messages" in rig.exported()
 
 
-def test_a_wrong_key_removes_no_message(rig):
-    rig.refusal = (403, {"error": {"message": "This API key has no access to the model."}})
+@pytest.mark.parametrize("error", [{"error": {"message": "This API key has no access to the model."}}, {"message": "Forbidden"}])
+def test_a_wrong_key_or_a_gateways_refusal_removes_no_message(rig, error):
+    rig.refusal = (403, error)
     assert rig.send(user(BLOCKED), chat="inn").status_code == 403
     assert rig.stored() == [[BLOCKED]]
 
