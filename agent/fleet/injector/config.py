@@ -64,7 +64,7 @@ class SidecarConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     cpu_limit: Quantity = ""
     """Defaults to ``1``, because an agent uses one core at most."""
     memory_request: Quantity = ""
-    """Defaults to the cache size plus 48 MiB, and to at least 128 MiB with a `config` or `secret`, as in a fleet."""
+    """Defaults to the cache size plus 56 MiB, and to at least 128 MiB with a `config` or `secret`, as in a fleet."""
     memory_limit: Quantity = ""
     """Defaults to 1.5 times the cache size plus 160 MiB, and at least 256 MiB."""
     admin: Literal["pod", "agent"] = "pod"
