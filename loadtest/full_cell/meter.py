@@ -26,6 +26,8 @@ class Reading(NamedTuple):
     commits: dict[str, int]
     """By region."""
     machine_idle_s: float
+    machine_stolen_s: float
+    """While a virtual machine's host ran others. It makes delays meaningless."""
 
 
 def _own_cpu_s(pids: list[int]) -> dict[str, float]:
@@ -49,7 +51,8 @@ def read(fleet: CellFleet) -> Reading:
     servers = {kind: fleet.databases[region].process.pid for kind, region in DATABASES.items()}
     cpu_s |= {kind: _own_cpu_s(tree(pid)) for kind, pid in servers.items()}
     database_cpu_s = {kind: total_cpu_s(pid) for kind, pid in servers.items()}
-    return Reading(time.monotonic(), clocks.real_s(), cpu_s, database_cpu_s, commits, psutil.cpu_times().idle)
+    machine = psutil.cpu_times()
+    return Reading(time.monotonic(), clocks.real_s(), cpu_s, database_cpu_s, commits, machine.idle, machine.steal)
 
 
 def describe(before: Reading, after: Reading, turns: int) -> str:
@@ -72,9 +75,11 @@ def describe(before: Reading, after: Reading, turns: int) -> str:
     lines.append(f"| All | | | | {total_s / seconds:.2f} | {1000 * total_s / turns:.1f} |")
     home, backup = ((after.commits[region] - before.commits[region]) / turns for region in (HOME, BACKUP))
     lines.append(f"commits per turn: {home:.2f} at home, {backup:.2f} at the backup")
-    idle_share = (after.machine_idle_s - before.machine_idle_s) / real_s / (psutil.cpu_count() or 1)
+    machine_s = real_s * (psutil.cpu_count() or 1)
+    idle_share = (after.machine_idle_s - before.machine_idle_s) / machine_s
+    stolen_share = (after.machine_stolen_s - before.machine_stolen_s) / machine_s
     lines.append(f"{turns / seconds:.1f} turns a second for {seconds:.1f} s, which took {real_s:.0f} real seconds")
-    lines.append(f"the machine, which also runs the load generators, was {idle_share:.0%} idle")
+    lines.append(f"the machine, which also runs the load generators, was {idle_share:.0%} idle, with {stolen_share:.0%} steal time")
     return "\n".join(lines)
 
 
