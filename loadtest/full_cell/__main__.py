@@ -1,6 +1,6 @@
 """Run a whole cell with slowed clocks, and report each process's share of a core. Exits 1 if a check fails.
 
-The defaults are the cell that the sizing page recommends for 12,500 active users. All times are slowed ones, unless they say otherwise.
+The defaults are the cell of 12,500 active users on which the sizing page rests. All times are slowed ones, unless they say otherwise.
 Delays mean something only with `--slowdown 1`. Raise the slowdown if the machine is less than a tenth idle.
 """
 
