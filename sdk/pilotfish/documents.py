@@ -4,6 +4,7 @@ import asyncio
 import logging
 import math
 import secrets
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -226,6 +227,12 @@ class Documents:
         """
         return Document(self, collection, id, level_options(consistency, max_staleness_s, fallback), started_at)
 
+    async def _read_page(self, method: str, path: str, query: Mapping[str, str], body: Any, collection: str) -> dict[str, Any]:
+        asked_at = time.time()
+        page = await self.request(method, path, query, body, collection=collection)
+        self._transport.recent_reads.record(collection, (document["id"] for document in page["documents"]), asked_at)
+        return page
+
     async def scan(
         self, collection: str, *, conflicts: bool = False, consistency: Level | None = None, prefix: str = ""
     ) -> AsyncIterator[Snapshot]:
@@ -234,7 +241,7 @@ class Documents:
         query["limit"] = str(SCAN_PAGE)
         delivered: set[str] = set()
         while True:
-            page = await self.request("GET", _collection_path(collection), query, collection=collection)
+            page = await self._read_page("GET", _collection_path(collection), query, None, collection)
             for document in _undelivered(page, delivered):
                 yield _snapshot(document, page)
             if not page["more"]:
@@ -257,7 +264,7 @@ class Documents:
         delivered: set[str] = set()
         while limit is None or len(delivered) < limit:
             body["limit"] = PAGE if limit is None else min(limit - len(delivered), PAGE)
-            page = await self.request("POST", path, level_options(consistency), body, collection=collection)
+            page = await self._read_page("POST", path, level_options(consistency), body, collection)
             for document in _undelivered(page, delivered):
                 yield _snapshot(document, page)
             if not page["more"]:
@@ -424,6 +431,7 @@ class Document:
         self._last_read: str | None = None
         """The agent's time of the last read, if that found the document."""
         self._documents = documents
+        self._recent_reads = documents._transport.recent_reads
         self._options = options
         self._path = f"{_collection_path(collection)}/{segment(id)}"
 
@@ -435,8 +443,10 @@ class Document:
 
     async def get(self) -> Snapshot | None:
         """None if the document has no fields."""
+        asked_at = time.time()
         response = await self._request("GET")
         self._last_read = response.get("started")
+        self._recent_reads.record(self.collection, [self.id], asked_at)
         return None if "error" in response else _snapshot(response, response)
 
     async def update(
@@ -479,6 +489,8 @@ class Document:
         query = {} if ttl_s is None else {"ttl": "none" if ttl_s == math.inf else duration(ttl_s)}
         if subject:
             query["subject"] = subject
+        if method != "POST" and (read_at := self._recent_reads.latest(self.collection, self.id)):
+            query["read_ms"] = str(math.ceil(read_at * 1000))
         response = await self._request(method, body, headers, **query)
         return Receipt(response["consistency"], response["degraded"])
 

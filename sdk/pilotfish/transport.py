@@ -27,6 +27,7 @@ from pilotfish.live import LiveConnection
 from pilotfish.pacing import EncodingPacer
 from pilotfish.portal import INLINE_CALLER, on_loop, sleep
 from pilotfish.process import detect_fork, leave_to_parent, reset_after_fork
+from pilotfish.recent_reads import RecentReads
 from pilotfish.session import Command, OpenSession, Sessions
 from pilotfish.token_batches import TokenBatches
 from pilotfish.types import Item, Octets, Scope, octets
@@ -93,6 +94,7 @@ class Transport:
         self._common_query = ""
         """Parameters that every request has."""
         self._closed = False
+        self.recent_reads = RecentReads()
         self._start()
         reset_after_fork(self)
 

@@ -137,6 +137,7 @@ USER_ONLY: Final = Parameter("user_only", "`false` also covers the persona with 
 REPEAT_AFTER: Final = Parameter("repeat_after", "Erase once more after this long, at most 24h, to cover work that is still running")
 SKIP_DELETED: Final = Parameter("skip_deleted", "Leave out the documents that were deleted before the first page")
 STARTED: Final = Parameter("started_ms", "The Unix time at which the work behind this write began. A later erasure of its user refuses it")
+READ: Final = Parameter("read_ms", "The Unix time of the client's last read. A write with a field that has been erased since is refused")
 SUBJECT: Final = Parameter("subject", "The user whose export and erasure include the written values")
 TTL: Final = Parameter("ttl", "Delete the document after this long, such as 30m; none removes an earlier limit")
 WAIT: Final = Parameter("wait", "How long to wait for changes or other replicas, at most 60s")
@@ -179,7 +180,7 @@ _DOCUMENTS: Final = (
         "documents/{collection}/{id}",
         "documents.put",
         summary="Replace a document with a JSON object",
-        query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED),
+        query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED, READ),
         body=_JSON_OBJECT,
         response=responses.DocumentWritten,
         access=write_document,
@@ -191,7 +192,7 @@ _DOCUMENTS: Final = (
         "documents/{collection}/{id}",
         "documents.patch",
         summary="Apply a JSON merge patch",
-        query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED),
+        query=for_browsers(*CONSISTENCY, TTL, SUBJECT, STARTED, READ),
         body=_JSON_OBJECT,
         response=responses.DocumentWritten,
         access=write_document,

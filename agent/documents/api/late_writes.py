@@ -37,13 +37,17 @@ class Start(NamedTuple):
     for_deletions: int = 0
     for_erasures: int = 0
     """The parameter `started_ms` sets only this. Its clients also send it after their own deletions."""
+    for_erased_fields: int = 0
+    """When the client last read the document, perhaps for other work. It counts only for a write without a start."""
 
     @classmethod
     def of(cls, plan: CallPlan) -> Start:
-        """The header has a time that an agent has issued, or an age, so no client's clock counts. Raises ApiError."""
+        """The header has a time that an agent has issued, or an age, so no browser's clock counts. Raises ApiError."""
         header = plan.sender.head.get(_STARTED.encode())
+        if header is None and token_user(plan):
+            return cls(plan.number(_STARTED, 0))
         if header is None:
-            return cls(plan.number(_STARTED, 0), 0 if token_user(plan) else plan.number("started_ms", 0))
+            return cls(plan.number(_STARTED, 0), plan.number("started_ms", 0), plan.number("read_ms", 0))
         if header.isdigit():
             started_ms = parse_int("Pilotfish-Started", header)
         else:
@@ -53,7 +57,8 @@ class Start(NamedTuple):
 
     def parameters(self) -> dict[str, bytes]:
         """Those that carry it to another agent."""
-        return {name: b"%d" % ms for name, ms in zip((_STARTED, "started_ms"), self, strict=True) if ms}
+        times = {_STARTED: self.for_deletions, "started_ms": self.for_erasures}
+        return {name: b"%d" % ms for name, ms in times.items() if ms}
 
     def check_deletion(self, deleted_ms: int, code: str = "deleted") -> None:
         if 0 < self.for_deletions <= deleted_ms:
@@ -104,7 +109,11 @@ class Fence:
         """The guard of a document's write. `value` is the body of a put or a patch, which may be a stale copy of a shared document."""
         self.check([subject] if subject else erased_owners(replica, key), replica)
         self.start.check_document(key, replica)
-        if value and self.start.for_erasures and erased_fields.any_in(replica.load(key), value, self.start.for_erasures / 1000):
+        read_at = (self.start.for_erasures or self.start.for_erased_fields) / 1000
+        if not value or not read_at or not erased_fields.any_in(replica.load(key), value, read_at):
+            return
+        is_for_returned_user = subject and erasure_state(replica, subject).requested_at >= read_at
+        if not is_for_returned_user:
             raise EditError(USER_ERASED, "an erasure changed a field after the read that this write follows; read again first")
 
     async def run[T](self, write: Callable[[], Awaitable[T]], deadline: float) -> T:

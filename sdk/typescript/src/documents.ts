@@ -172,13 +172,20 @@ export class Documents {
     return new Document(this.causal, collection, id, levelQuery(level), started_at);
   }
 
+  async #readPage(collection: string, call: Call): Promise<Page> {
+    const askedMs = Date.now();
+    const page = await this.causal.send<Page>(collection, call);
+    this.causal.transport.recentReads.record(collection, page.documents, askedMs);
+    return page;
+  }
+
   /** All documents, or those with an ID prefix or with conflicts. Each appears once, even if it changes during the scan. */
   async *scan<T = Fields>(collection: string, options: CallOptions & LevelOptions & ListingOptions & { conflicts?: boolean } = {}) {
     const [call, { prefix, conflicts, skip_deleted, ...level }] = splitOptions(options);
     const read = (after: string | undefined) => {
       const selection = { prefix, conflicts, skip_deleted: skip_deleted !== false || undefined };
       const query = { ...levelQuery(level), ...selection, limit: SCAN_PAGE, after };
-      return this.causal.send<Page>(collection, { ...call, method: "GET", path: collectionPath(collection), query });
+      return this.#readPage(collection, { ...call, method: "GET", path: collectionPath(collection), query });
     };
     const delivered = new Set<string>();
     for (let after: string | undefined, more = true; more; ) {
@@ -196,7 +203,7 @@ export class Documents {
     const delivered = new Set<string>();
     for (let after: string | undefined, more = true; more && delivered.size < limit; ) {
       const json = { ...query, after, limit: Math.min(limit - delivered.size, QUERY_PAGE) };
-      const page = await this.causal.send<Page>(collection, { ...call, method: "POST", path, query: levelQuery(level), json });
+      const page = await this.#readPage(collection, { ...call, method: "POST", path, query: levelQuery(level), json });
       yield* undelivered<T>(page, delivered);
       ({ cursor: after, more } = page);
     }
@@ -284,7 +291,10 @@ export class Document<T extends object = Fields> {
   /** Null if the document has no fields. */
   async get(options: CallOptions = {}): Promise<Snapshot<T> | null> {
     const call: Call = { ...options, method: "GET", path: this.#path, query: this.level, expect: [404] };
-    return this.session.send<Snapshot<T> | null>(this.collection, call, (started) => (this.#lastRead = started));
+    const askedMs = Date.now();
+    const snapshot = await this.session.send<Snapshot<T> | null>(this.collection, call, (started) => (this.#lastRead = started));
+    this.session.transport.recentReads.record(this.collection, [this], askedMs);
+    return snapshot;
   }
 
   /** Replace the document. */
@@ -314,7 +324,9 @@ export class Document<T extends object = Fields> {
     checkConditions(options);
     const [call, { subject, ttl_s, if_match, if_absent }] = splitOptions(options);
     if (if_match === NO_ETAG) throw new InvalidRequest("if_match: expected the etag of a snapshot", "bad_request");
-    const query = { ...this.level, subject, ttl: ttl_s === Infinity ? "none" : duration(ttl_s) };
+    const mayBeCopy = method === "PUT" || method === "PATCH";
+    const read_ms = mayBeCopy ? this.session.transport.recentReads.latest(this.collection, this.id) : undefined;
+    const query = { ...this.level, subject, read_ms, ttl: ttl_s === Infinity ? "none" : duration(ttl_s) };
     const headers = { "If-Match": if_match, "If-None-Match": if_absent ? "*" : undefined };
     const started = this.startedAt ?? this.#lastRead;
     const receipt = await this.session.send<Receipt>(this.collection, { ...call, method, path: this.#path, query, headers, json, started });

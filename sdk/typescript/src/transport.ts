@@ -3,6 +3,7 @@
 import { type Query, duration, queryString, toBytes, toJson, toText } from "./encoding.js";
 import { errorOf, isFromAgent, isTransient, mayPass } from "./classify.js";
 import { AgentUnreachable, OutcomeUnknown, SidecarError, Unavailable } from "./errors.js";
+import { RecentReads } from "./recent_reads.js";
 import { Turns } from "./turns.js";
 
 const BACKOFF_S = 0.02;
@@ -157,6 +158,7 @@ export function failure(response: HttpResponse): SidecarError {
 }
 
 export class Transport {
+  readonly recentReads = new RecentReads();
   readonly #closing = new AbortController();
   readonly #turns = new Turns(REQUESTS_MAX);
   readonly #largeTurns = new Turns(LARGE_REQUESTS_MAX);

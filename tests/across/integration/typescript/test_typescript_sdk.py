@@ -122,6 +122,21 @@ def test_a_late_character_is_refused(application, agent):
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
 
 
+def test_a_stale_copy_that_another_handle_saves_is_refused(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), inn = () => sidecar.documents.document("inns", "boar");
+        await inn().put({ sign: "Boar" });
+        await inn().patch({ guest: "Elm Street" }, { subject: "uma" });
+        const { value } = await inn().get();
+        await sidecar.documents.erase("uma", { wait_s: 60 });
+        await assert.rejects(inn().put({ ...value, open: true }), { code: "user_erased" });
+        await inn().patch({ open: true });
+        assert.deepEqual((await inn().get()).value, { sign: "Boar", open: true });
+        await sidecar.close();
+    """
+    node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
+
+
 def test_scans_and_queries_yield_a_changed_document_once(application):
     code = """
         const { UserClient } = await import("pilotfish-sdk/browser");

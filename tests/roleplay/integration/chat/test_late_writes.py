@@ -94,6 +94,27 @@ def test_a_stale_copy_of_a_shared_document_does_not_restore_erased_values(sideca
     assert inn.get().value == {"open": True, "chat": ["Good evening"]}
 
 
+@pytest.mark.parametrize("method", ["put", "patch"])
+@pytest.mark.parametrize("read", ["get", "scan"])
+def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar, read, method):
+    user, collection = f"uma-{read}-{method}", f"guests-{read}-{method}"
+
+    def inn():
+        return sidecar.documents.document(collection, "boar")
+
+    inn().put({"sign": "Boar"})
+    inn().patch({"guest": "Elm Street"}, subject=user)
+    (stale,) = [inn().get()] if read == "get" else sidecar.documents.scan(collection)
+    erase(sidecar, user)
+    for options in ({}, {"subject": "kim"}):
+        with refused():
+            getattr(inn(), method)(stale.value | {"open": True}, **options)
+    inn().patch({"open": True})
+    sidecar.documents.readmit(user)
+    inn().patch({"guest": "Oak Street"}, subject=user)
+    assert inn().get().value == {"sign": "Boar", "open": True, "guest": "Oak Street"}
+
+
 @pytest.mark.slow
 def test_a_read_in_a_region_that_the_erasure_has_not_reached_counts_as_earlier(tmp_path):
     with DocumentRegions(tmp_path, "eu", "us") as regions:
