@@ -169,3 +169,16 @@ def test_assignment_is_even_and_stable():
         assert all(new in (old, servers - 1) for old, new in zip(place(servers - 1), place(servers), strict=True))
         assert max(map(place(servers).count, range(servers))) - min(map(place(servers).count, range(servers))) <= 1
     assert [partition_of(name) for name in ("mira", "mira/memories", "日本")] == [23, 23, 12], "stored documents depend on this hash"
+
+
+def test_an_owner_that_leaves_moves_only_its_own_partitions(tmp_path):
+    names = [f"eu/{number}" for number in range(16)]
+    with World(tmp_path, shared=("eu",)) as world:
+        nodes = [world.start(name) for name in names]
+        world.run(5)
+        leaving, *others = nodes
+        before = {node.name: set(node.store.owned) for node in others}
+        leaving.accepts = False
+        world.run(5)
+        assert sorted(number for node in others for number in node.store.owned) == list(range(PARTITIONS))
+        assert all(before[node.name] <= set(node.store.owned) for node in others)
