@@ -1,3 +1,3 @@
 """Pilotfish: a sidecar that runs beside each application pod."""
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"

@@ -1,4 +1,4 @@
-# A tag such as v0.9.0 publishes the wheels, sdists and chart as a GitHub release, and the images and chart to GitHub Packages.
+# A tag such as v0.10.0 publishes the wheels, sdists and chart as a GitHub release, and the images and chart to GitHub Packages.
 # Each image's SBOM is a file of the release.
 name: release
 
