@@ -19,7 +19,7 @@ _PARALLEL_DELETIONS: Final = 16
 
 
 def _text_of(item: dict[str, Any]) -> str:
-    content = item["content"]
+    content = item.get("content") or ""
     return content if isinstance(content, str) else "\n".join(part["text"] for part in content if part.get("text"))
 
 
@@ -41,6 +41,8 @@ class PilotfishSession(SessionABC):
         """The Unix time just before that."""
         self._told: dict[str, Any] = {}
         """The sources of the last prompt, for the reply that follows."""
+        self._question = ("", "")
+        """The ID of the last question that this session has added, and its text before a plugin masked it."""
 
     async def add_context(self, data: CallModelData[Any], **options: Unpack[PromptOptions]) -> ModelInputData:
         """A `call_model_input_filter` that gives the model the persona's whole prompt, with the agent's instructions first."""
@@ -66,7 +68,10 @@ class PilotfishSession(SessionABC):
         """Its ID, if the run has added it already."""
         latest = await self._persona.history(self.session_id, later_items + 1)
         asked = [message for message in latest if message.author == self._user]
-        return asked[-1].id if asked and asked[-1].content == text else ""
+        if not asked:
+            return ""
+        is_stored = asked[-1].content == text or self._question == (asked[-1].id, text)
+        return asked[-1].id if is_stored else ""
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
         """The latest items, oldest first. A negative limit means all."""
@@ -89,8 +94,11 @@ class PilotfishSession(SessionABC):
         """Append all items or none. As in `SQLiteSession`, a cancellation takes effect once that is settled."""
         if not items:
             return
-        batches = list(_batches(self._message_of(dict(item)) for item in items))
+        messages = [self._message_of(dict(item)) for item in items]
+        batches = list(_batches(messages))
         async with self._lock:
+            if questions := [message for message in messages if message["payload"].get("role") == "user"]:
+                self._question = questions[-1]["id"], _text_of(questions[-1]["payload"])
             await _uncancelled(self._add(batches))
 
     async def pop_item(self) -> TResponseInputItem | None:

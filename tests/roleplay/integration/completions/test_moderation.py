@@ -1,13 +1,17 @@
 """Text that a plugin or the provider refuses is neither kept nor sent again, and masked text is stored masked."""
 
+import asyncio
 import json
 import secrets
 import time
 
 import httpx
 import pytest
+from agents import Agent
+from agents.run import CallModelData, ModelInputData
 
-from pilotfish import Sidecar, SidecarError
+from pilotfish import AsyncSidecar, Sidecar, SidecarError
+from pilotfish.adapters.openai_agents import PilotfishSession
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
 from tests.harness.proxy.upstream import Upstream, response
@@ -97,6 +101,17 @@ def test_a_plugin_refuses_and_masks_before_storage(rig, path):
     assert rig.send(*transcript, persona("Aye, traveller."), user("Thanks."), path=path).status_code == 200
     assert rig.stored() == [["Write to [email] then.", "Aye, traveller.", "Thanks.", "Aye, traveller."]]
     assert not any(word in text for word in ("forbidden", "ann@") for text in (*rig.prompts, rig.exported()))
+
+
+def test_a_session_puts_a_masked_question_into_the_prompt_once(rig):
+    async def prompt():
+        async with AsyncSidecar(rig.http.base_url.netloc.decode(), timeout_s=60) as sidecar:
+            session = PilotfishSession(sidecar.persona("mira"), f"{rig.user}/inn", user=rig.user)
+            question = user("I am ann@example.com")
+            await session.add_items([question])
+            return await session.add_context(CallModelData(ModelInputData([question], None), Agent("mira"), None))
+
+    assert asyncio.run(prompt()).input == [user("I am [email]")]
 
 
 def test_a_text_is_moderated_once_in_a_turn_and_recalled_text_too(rig):
