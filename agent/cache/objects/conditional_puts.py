@@ -78,9 +78,9 @@ class ConditionalPuts:
             return await writer.put(namespace, key, put_request)
         return await self._put_by_consensus(namespace, key, put_request, writer.oracle)
 
-    async def wait_for_join(self, timeout_s: float = JOIN_WAIT_S) -> None:
+    async def wait_for_join(self) -> None:
         """An agent that has just started would take itself for the only writer."""
-        for _ in range(round(timeout_s / POLL_S)):
+        for _ in range(round(JOIN_WAIT_S / POLL_S)):
             if self.has_joined():
                 return
             await asyncio.sleep(POLL_S)

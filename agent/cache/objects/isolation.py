@@ -5,17 +5,19 @@ consensus. Release 0.9 knows only the plain name. One of the two is *current*: t
 the qualified one. A read tries the current name and then the other. A write goes to the current name and then deletes the other's record.
 Only a conditional put stays where the object is, so that one place decides it.
 
-Plain records that evidently belong to another Kubernetes namespace are left alone. For the same reason, a purge is not sent under the
-plain name: `Purges` and `ObjectStore` apply the qualified name's purges to the plain records that this agent reads.
+A plain record that evidently belongs to another Kubernetes namespace is neither served nor replaced: its key has only the qualified name.
+For the same reason, a purge is sent under the plain name only while that is current. `Purges` and `ObjectStore` apply the qualified name's
+purges to the plain records that this agent reads.
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from agent.cache.objects.conditional_puts import JOIN_WAIT_S
+from agent.cache.objects.conditional_puts import JOIN_WAIT_S, POLL_S
 from agent.cache.objects.core.item import Item
 from agent.cache.objects.core.origin import is_foreign
+from agent.cache.objects.core.record import Record
 from agent.cache.objects.core.store import Namespace, name_of
 from agent.cache.objects.core.version import Version
 from agent.cache.objects.interfaces import L1, MISS, STALE, ReadResult, Refused, WriteResult
@@ -38,22 +40,33 @@ class Isolation:
     def __init__(self, service: ObjectService, agent_id: str = "") -> None:
         self._service = service
         self._agent_id = agent_id
-        self._join_deadline: float | None = None
-        self.has_old_member: Callable[[], bool] = lambda: False
-        """Returns whether an agent of 0.9 runs in this Kubernetes namespace."""
+        self._discovery_deadline: float | None = None
+        self.has_old_agent: Callable[[], bool] = lambda: False
+        """Returns whether an agent of 0.9 may use this Kubernetes namespace's objects."""
+        self.has_asked_tiers: Callable[[], bool] = lambda: True
+        """Returns whether the tiers have had the chance to report such an agent."""
         self.may_hold: Callable[[Namespace], bool] = lambda plain: True
         """Returns False once a plain name is known to hold nothing."""
 
     def peek_plain(self, plain: Namespace, key: bytes, seen: Version | None) -> Item | None:
         """Like `ObjectService.peek`, after a miss under the qualified name."""
         item = plain.items.get(key)
-        if item is None or (self._is_foreign(item.record.version) and not self.has_old_member()):
+        if item is None or self._is_foreign(item.record):
             return None
         return self._service.peek(plain, key, seen)
 
     async def get(self, options: RequestOptions) -> ReadResult:
+        namespace = options.namespace
+        current, other = await self._names(namespace)
+        result = await self._get(current, other, options)
+        if current is namespace or not self._is_foreign(result.record):
+            return result
+        if result.token:
+            await self._service.release(current, options.key, result.token, has_loaded=False)
+        return await self._get(namespace, None, options)
+
+    async def _get(self, current: Namespace, other: Namespace | None, options: RequestOptions) -> ReadResult:
         service, key = self._service, options.key
-        current, other = await self._names(options.namespace)
         if not options.refresh and (hit := self._plain_hit(current, key, options.seen)) is not None:
             return hit
         if options.leases:
@@ -80,17 +93,20 @@ class Isolation:
         hits = {key: hit for key in keys if (hit := self._plain_hit(current, key, None)) is not None}
         results = await self._service.get_many(current, [key for key in keys if key not in hits])
         found = await asyncio.gather(*(self._or_other(result, other, key, None) for key, result in results.items()))
-        return hits | dict(zip(results, found, strict=True))
+        results = hits | dict(zip(results, found, strict=True))
+        if taken := [key for key, result in results.items() if current is not namespace and self._is_foreign(result.record)]:
+            results |= await self._service.get_many(namespace, taken)
+        return results
 
     async def release(self, namespace: Namespace, key: bytes, token: int, *, has_loaded: bool = True) -> bool:
-        current, _ = await self._names(namespace)
+        current, _ = await self._names_of_key(namespace, key)
         return await self._service.release(current, key, token, has_loaded=has_loaded)
 
     async def put(self, namespace: Namespace, key: bytes, put_request: PutRequest) -> WriteResult:
         service = self._service
         if put_request.expect is not None and namespace.plain is not None:
             await service.conditional_puts.wait_for_join()
-        current, other = await self._names(namespace)
+        current, other = await self._names_of_key(namespace, key)
         if other is None:
             return await service.put(current, key, put_request)
         may_compare_there = put_request.expect is not None and not (await service.read(current, key)).found
@@ -114,7 +130,7 @@ class Isolation:
         return await asyncio.gather(*(self.put(namespace, key, put_request) for key, put_request in puts), return_exceptions=True)
 
     async def delete(self, namespace: Namespace, key: bytes) -> WriteResult:
-        current, other = await self._names(namespace)
+        current, other = await self._names_of_key(namespace, key)
         replaced = await self._read(other, key) if other is not None else ReadResult(MISS)
         outcome = await self._service.delete(current, key)
         if other is not None and (replaced.record is not None or replaced.degraded):
@@ -135,18 +151,28 @@ class Isolation:
         plain = namespace.plain
         if plain is None:
             return Names(namespace, None)
-        await self._wait_for_first_join()
-        if self.has_old_member():
+        await self._wait_for_discovery()
+        if self.has_old_agent():
             return Names(plain, namespace)
         return Names(namespace, plain if self.may_hold(plain) else None)
 
-    async def _wait_for_first_join(self) -> None:
-        """Give a new agent the chance to learn of old members. Requests share one deadline, since seeds may never respond."""
-        now = self._service.loop.time()
-        if self._join_deadline is None:
-            self._join_deadline = now + JOIN_WAIT_S
-        if now < self._join_deadline:
-            await self._service.conditional_puts.wait_for_join(self._join_deadline - now)
+    async def _names_of_key(self, namespace: Namespace, key: bytes) -> Names:
+        """Like `_names`, for a write, which must leave another Kubernetes namespace's record in place."""
+        names = await self._names(namespace)
+        if names.current is namespace:
+            return names
+        occupant = await self._service.read(names.current, key)
+        return Names(namespace, None) if self._is_foreign(occupant.record) else names
+
+    async def _wait_for_discovery(self) -> None:
+        """Give a new agent the chance to learn of old ones. Requests share one deadline, since seeds may never respond."""
+        loop = self._service.loop
+        if self._discovery_deadline is None:
+            self._discovery_deadline = loop.time() + JOIN_WAIT_S
+        while loop.time() < self._discovery_deadline:
+            if self._service.conditional_puts.has_joined() and self.has_asked_tiers():
+                return
+            await asyncio.sleep(POLL_S)
 
     def _outdate_load(self, current: Namespace, key: bytes, token: int, version: Version) -> None:
         """Invalidate a load that began before the other name's version, whose conditional put could not end the lease."""
@@ -178,10 +204,10 @@ class Isolation:
             result = ReadResult(MISS, record)
         else:
             result = await service.read(other, key, seen)
-        if result.record is None or self._is_foreign(result.record.version):
+        if result.record is None or self._is_foreign(result.record):
             return ReadResult(MISS, None, None, result.degraded)
         service.writer.stamp(result.record.version.newest)
         return ReadResult(result.layer, result.record, result.item, result.degraded)
 
-    def _is_foreign(self, version: Version) -> bool:
-        return is_foreign(version.origin, self._agent_id, self._service.kubernetes_namespace)
+    def _is_foreign(self, record: Record | None) -> bool:
+        return record is not None and is_foreign(record.version.origin, self._agent_id, self._service.kubernetes_namespace)

@@ -18,7 +18,9 @@ from agent.cache.redis.tracking import HELLO, Tracker
 from agent.runtime import outbound
 from agent.runtime.trust import client_context
 
-CLIENT_NAME: Final = "pilotfish"
+CLIENT_NAME: Final = "pilotfish-agent"
+OLD_CLIENT_NAME: Final = "pilotfish"
+"""The name of release 0.9's connections."""
 PASSWORD_BYTES_MAX: Final = 4096
 _REFUSALS: Final = ("WRONGPASS", "NOAUTH", "NOPERM", "ERR invalid password", "ERR AUTH", "ERR Client sent AUTH")
 

@@ -111,6 +111,11 @@ class KeyLayout:
         """The key that caches whether the namespace has records."""
         return b"%s:u:{%s}" % (self._prefix, escaped(namespace.encode()))
 
+    @property
+    def old_clients(self) -> bytes:
+        """The key that caches whether an agent of 0.9 is connected."""
+        return self._prefix + b":old"
+
     def limit(self, name: str, bucket: str) -> bytes:
         """The key of a shared rate limit's bucket."""
         return b"%s:l:{%s:%s}" % (self._prefix, escaped(name.encode()), escaped(bucket.encode()))

@@ -1,6 +1,7 @@
 """Implements `Tier` on Redis."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,7 @@ from agent.cache.redis import layout, purge_ledger
 from agent.cache.redis.breaker import CLOSED
 from agent.cache.redis.client import AT_ONCE_MAX, Call, Client, call_each, get_each
 from agent.cache.redis.config import TierConfig
+from agent.cache.redis.connect import OLD_CLIENT_NAME
 from agent.cache.redis.connection import Argument, Reply
 from agent.cache.redis.interfaces import (
     LOG_END,
@@ -35,7 +37,7 @@ from agent.cache.redis.interfaces import (
     Wait,
 )
 from agent.cache.redis.ledger_watch import LedgerWatch
-from agent.cache.redis.node import NodeSweep
+from agent.cache.redis.node import STEP_TIMEOUT_S, NodeSweep
 from agent.cache.redis.scripts import LEASE, NOW_AND_VALUE, PUT, RELEASE, RENEW, RISE, Script, wall_ms
 from agent.core.clocks import hybrid
 from agent.core.clocks.hybrid import physical_ms
@@ -424,12 +426,20 @@ class RedisTier:
 
     async def has_records(self, namespace: str) -> bool:
         """Return whether the namespace has a key. This scans the tier, so agents share the result for an hour. Raises TierError."""
-        name = self.names.search_result(namespace)
+        search = partial(_has_key, self, lambda key: key.namespace == namespace)
+        return await self._shared_search(self.names.search_result(namespace), search, SEARCH_RESULT_MS)
+
+    async def has_old_client(self, age_s_max: float) -> bool:
+        """Return whether an agent of 0.9 is connected. This lists all clients, so agents share the result. Raises TierError."""
+        return await self._shared_search(self.names.old_clients, partial(_has_old_client, self.client), round(age_s_max * 1000))
+
+    async def _shared_search(self, name: bytes, search: Callable[[], Awaitable[bool]], ttl_ms: int) -> bool:
         if (known := await self.client.call(name, ("GET", name), write=False)) in (b"0", b"1"):
             return bool(known == b"1")
-        has_records = await _has_key(self, lambda key: key.namespace == namespace)
-        await self.client.call(name, ("SET", name, int(has_records), "PX", SEARCH_RESULT_MS), write=True)
-        return has_records
+        is_found = await search()
+        with suppress(TierError):
+            await self.client.call(name, ("SET", name, int(is_found), "PX", ttl_ms), write=True)
+        return is_found
 
     async def newest_stamp(self, namespace: str) -> int:
         return await self._timed("tag", self._read_newest(namespace))
@@ -499,6 +509,16 @@ async def _has_key(tier: RedisTier, wanted: Callable[[Key], bool]) -> bool:
             if await scan.find(connection):
                 return True
     return False
+
+
+async def _has_old_client(client: Client) -> bool:
+    """Ask one primary, since agents connect to all. Returns False if it denies the command. Raises TierError."""
+    connection = next(filter(None, (node.connection() for node in client.node_pool.serving)), None)
+    if connection is None:
+        raise TierError("gone")
+    clients = await connection.call("CLIENT", "LIST", timeout_s=STEP_TIMEOUT_S)
+    pattern = f" name={OLD_CLIENT_NAME} .* db={client.config.database} "
+    return isinstance(clients, bytes) and re.search(pattern.encode(), clients) is not None
 
 
 async def _or_error[T](work: Awaitable[T]) -> T | TierError:

@@ -103,12 +103,12 @@ def start_coherence(agent: AgentContext, config: ObjectsConfig, service: ObjectS
     return coherence
 
 
-def start_isolation(agent: AgentContext, service: ObjectService) -> Isolation:
+def start_isolation(agent: AgentContext, service: ObjectService, old_release: OldRelease) -> Isolation:
     """Keep this Kubernetes namespace's objects apart, and watch for what remains of 0.9."""
-    old_release = OldRelease(agent.get(CLUSTER), agent.get(TIERS) or [], agent.agent_id, service.kubernetes_namespace)
     service.endings.append(old_release.stop)
     isolation = Isolation(service, agent.agent_id)
-    isolation.has_old_member = old_release.has_member
+    isolation.has_old_agent = old_release.has_agent
+    isolation.has_asked_tiers = old_release.has_asked_tiers
     isolation.may_hold = old_release.may_hold
     return isolation
 
@@ -194,12 +194,14 @@ class ObjectsFeature(Feature):
             service.observers.append(lambda namespace, key, layer, size, cost_ms: ahead.observe(namespace, key, layer, size))
             service.endings.append(ahead.stop)
             agent.memory.tables["object prefetch"] = [ahead.planner]
-        server.mount(endpoints.API, ObjectsApi(service, server, start_isolation(agent, service)))
+        self.old_release = OldRelease(agent.get(CLUSTER), tiers or [], agent.agent_id, service.kubernetes_namespace, agent.log)
+        server.mount(endpoints.API, ObjectsApi(service, server, start_isolation(agent, service, self.old_release)))
         service.start()
         agent.provide(OBJECTS, service)
 
     def started(self) -> None:
-        self.coherence.start()  # needs running tiers
+        self.coherence.start()  # both need running tiers
+        self.old_release.start()
 
     def collect(self, families: Families) -> None:
         object_metrics(families, self.service)

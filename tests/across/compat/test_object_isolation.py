@@ -1,6 +1,7 @@
 """Kubernetes namespaces get their own objects, and keep those of the last release. Run by `make compat`."""
 
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -77,6 +78,8 @@ def test_a_rolling_upgrade_keeps_objects_and_then_separates_them(release, has_re
             writer.delete("rows/mixed")
             wait_for(reader, "mixed", None)
         pods.stop(old)
+        if has_redis:
+            wait_until(lambda: pods.redis.cli("GET", "pf:old") == "0", "the upgrade to end", interval_s=0.2)
 
         staging = pods.start(CURRENT, "a.staging")
         assert staging.value("kept") is None
@@ -98,3 +101,56 @@ def test_a_rolling_upgrade_keeps_objects_and_then_separates_them(release, has_re
         wait_for(later, "kept", b"old")
         assert [later.value(key) for key in ("deleted", "purged", "replaced")] == [None] * 3
         assert later.value("cas") == (b"new" if has_redis else b"old")
+
+
+def unclustered(build, agent_id, **servers):
+    config = {
+        "agent": {"id": agent_id, "region": "eu" if build == CURRENT or "l3" not in servers else "us"},
+        "api": {"listen": f"{loopback_address()}:15030"},
+        "objects": {"default": {"ttl": "1h"}},
+        "tiers": {name: {"nodes": [server.address], "timeout": "5s"} for name, server in servers.items()},
+    }
+    return Pod(build, config, environ={"POD_NAMESPACE": agent_id.partition(".")[2]})
+
+
+def assert_coherent(old, new):
+    """Each agent replaces, deletes and purges what the other has written."""
+    for first, second in ((new, old), (old, new)):
+        changes = (
+            (b"2", partial(second.put, "rows/mixed", b"2")),
+            (None, partial(second.delete, "rows/mixed")),
+            (None, partial(second.delete, "rows?tag=t")),
+        )
+        for expected, change in changes:
+            first.put("rows/mixed?tags=t", b"1")
+            wait_for(second, "mixed", b"1")
+            change()
+            wait_for(first, "mixed", expected)
+
+
+@pytest.mark.parametrize("shared", ["l2", "l3"])
+def test_agents_that_share_only_redis_see_each_others_writes(release, shared):
+    with ExitStack() as stack:
+        redis = stack.enter_context(RedisServer())
+
+        def start(build, agent_id):
+            servers = {"l2": stack.enter_context(RedisServer()), "l3": redis} if shared == "l3" else {"l2": redis}
+            return with_tiers(stack.enter_context(unclustered(build, agent_id, **servers)))
+
+        old = start(release, "old.prod")
+        new = start(CURRENT, "a.prod")
+        assert_coherent(old, new)
+        assert [pod.ask("PUT", "/v1/objects/rows/once", b"v", "If-None-Match: *").status for pod in (new, old)] == [200, 412]
+
+        staging = start(CURRENT, "a.staging")
+        assert staging.value("once") is None
+        staging.put("rows/once", b"staging")
+        assert (old.value("once"), new.value("once"), staging.value("once")) == (b"v", b"v", b"staging")
+
+        def writes_its_own_name():
+            new.put("rows/later", b"prod")
+            return redis.cli("EXISTS", "pf:o:rows@prod:{later}") == 1
+
+        assert old.stop() == 0
+        wait_until(writes_its_own_name, "the upgrade to end", interval_s=0.2)
+        assert (new.value("once"), staging.value("once"), staging.value("later")) == (b"v", b"staging", None)

@@ -1,7 +1,7 @@
 """Names the writer of a version, and tells from that name whether it ran in another Kubernetes namespace.
 
-An origin is `AGENT_ID.RANDOM`. In Kubernetes, releases after 0.9 append `-` and a hash of the namespace. For 0.9, the only evidence is
-the ID of an injected agent, which is `POD.NAMESPACE`.
+An origin is `AGENT_ID.RANDOM`. Releases after 0.9 append `-` and a hash of the namespace, which is empty outside Kubernetes. For 0.9,
+the only evidence is the ID of an injected agent, which is `POD.NAMESPACE`.
 """
 
 import os
@@ -14,13 +14,12 @@ ID_BYTES: Final = 48
 
 def new_origin(agent_id: str, kubernetes_namespace: str) -> str:
     """Return a writer ID unique to this process. The clock is lost on restart, so earlier stamps must count as another writer's."""
-    origin = f"{truncated(agent_id, ID_BYTES)}.{os.urandom(4).hex()}"
-    return f"{origin}-{_hash(kubernetes_namespace)}" if kubernetes_namespace else origin
+    return f"{truncated(agent_id, ID_BYTES)}.{os.urandom(4).hex()}-{_hash(kubernetes_namespace)}"
 
 
 @lru_cache(maxsize=1024)
 def is_foreign(origin: str, own_id: str, kubernetes_namespace: str) -> bool:
-    """Return whether the writer evidently ran in another Kubernetes namespace."""
+    """Return whether the writer evidently ran outside this Kubernetes namespace."""
     writer_id, _, suffix = origin.rpartition(".")
     if namespace_hash := suffix.partition("-")[2]:
         return namespace_hash != _hash(kubernetes_namespace)

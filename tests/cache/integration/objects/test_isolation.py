@@ -18,6 +18,7 @@ def test_objects_stay_apart_unless_they_opt_out():
     with RedisServer() as redis, pod(redis, "prod") as prod, pod(redis, "staging") as staging, pod(redis, "") as outside:
         for agent in (prod, staging, outside):
             with_tiers(agent)
+        outside.put("rows/first", b"outside")  # so that the pods look under the plain name
         prod.put("rows/k", b"prod")
         assert staging.read("rows/k")[1] is outside.read("rows/k")[1] is None
         assert staging.ask("PUT", "/v1/objects/rows/k", b"staging", "If-None-Match: *").status == 200
@@ -25,6 +26,11 @@ def test_objects_stay_apart_unless_they_opt_out():
             assert staging.ask("DELETE", f"/v1/objects/{target}").status == 200
         assert prod.read("rows/k")[1] == b"prod"
         assert prod.ask("GET", "/v1/objects/rows@staging/k").status == 400
+
+        outside.put("rows/theirs", b"outside")
+        assert prod.read("rows/theirs")[1] is None
+        prod.put("rows/theirs", b"prod")
+        assert outside.read("rows/theirs")[1] == b"outside"
 
         prod.put("common/k", b"prod")
         assert staging.read("common/k")[1] == outside.read("common/k")[1] == b"prod"

@@ -106,7 +106,7 @@ def test_open_connection_authenticates_with_a_new_token(tmp_path: Path, monkeypa
     file.write_text("redis://first:token-1@redis")
 
     def connections(server: RedisServer) -> list[tuple[str, str]]:
-        return re.findall(r"^id=(\d+) .* name=pilotfish .*\buser=(\S+)", server.cli("CLIENT", "LIST"), re.MULTILINE)
+        return re.findall(r"^id=(\d+) .* name=pilotfish-agent .*\buser=(\S+)", server.cli("CLIENT", "LIST"), re.MULTILINE)
 
     async def scenario() -> None:
         with RedisServer() as server:

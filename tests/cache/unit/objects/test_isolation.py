@@ -173,13 +173,43 @@ def test_batches_read_and_replace_it(rig, old_version):
     assert Pod(rig).value() is None
 
 
-def test_writes_use_the_plain_name_beside_an_old_member(rig):
+def test_writes_use_the_plain_name_beside_an_old_agent(rig):
     pod = Pod(rig)
     pod.put(b"before", ttl_s=DAY_S)
-    pod.isolation.has_old_member = lambda: True
+    pod.isolation.has_old_agent = lambda: True
     assert pod.value() == b"before"
     pod.put(b"during")
     assert rig.get(rig.agent("old.prod"), b"k")[1] == Pod(rig).value() == b"during"
+
+
+def beside_an_old_agent(rig, kubernetes_namespace):
+    pod = Pod(rig, kubernetes_namespace)
+    pod.isolation.has_old_agent = lambda: True
+    return pod
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_namespaces_stay_apart_beside_an_old_agent(rig, old_version, is_stale):
+    rig.now += DAY_S * is_stale
+    prod, staging = (beside_an_old_agent(rig, name) for name in ("prod", "staging"))
+    miss = staging.read(leases=True)
+    assert not miss.found
+    assert prod.read(leases=True, refresh=True).token
+    staging.put(b"loaded", token=miss.token)
+    assert (prod.value(), staging.value()) == (b"old", b"loaded")
+    assert rig.run(staging.isolation.get_many(staging.namespace, [b"k"]))[b"k"].record.payload == b"loaded"
+    staging.delete()
+    assert (prod.value(), staging.value()) == (b"old", None)
+    staging.put(b"staging", expect=ABSENT)
+    assert (Pod(rig).value(), Pod(rig, "staging").value()) == (b"old", b"staging")
+
+
+def test_the_first_write_waits_for_the_tiers_clients(rig):
+    pod = Pod(rig)
+    reply_at = pod.service.loop.time() + 0.1
+    pod.isolation.has_asked_tiers = pod.isolation.has_old_agent = lambda: pod.service.loop.time() >= reply_at
+    pod.put(b"first")
+    assert rig.get(rig.agent("old.prod"), b"k")[1] == b"first"
 
 
 @pytest.mark.parametrize(
@@ -193,8 +223,9 @@ def test_writes_use_the_plain_name_beside_an_old_member(rig):
         ("w" * 45 + ".st.0a0b0c0d", "web-2.prod", True),
         (new_origin("w" * 100, "staging"), "web", True),
         (new_origin("w" * 100, "prod"), "web", False),
+        (new_origin("vm", ""), "web", True),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_only_evident_writers_are_foreign(origin, own_id, expected):
     assert is_foreign(origin, own_id, "prod") is expected
