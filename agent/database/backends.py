@@ -1,7 +1,7 @@
 """Hands out server connections that hold the fence lock, and keeps the shard map current."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,7 +18,7 @@ from agent.database.postgres.connect import connect
 from agent.database.postgres.connection import ServerConnection
 from agent.database.postgres.url import ServerUrl, parse_url
 from agent.database.routing import RoutingTable
-from agent.database.sql.errors import NOT_READY, SqlError
+from agent.database.sql.errors import CANNOT_CONNECT, NOT_READY, SqlError
 from agent.database.sql.quoting import render, verbatim
 from agent.database.sql.shard_map import decode_map
 
@@ -39,17 +39,19 @@ class Liveness:
     """
 
     def __init__(self) -> None:
-        self._probes: dict[Pool, asyncio.Task[None]] = {}
+        self._probes: dict[Pool | str, asyncio.Task[None]] = {}
+
+    def start_probe(self, subject: Pool | str, probe: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Each pool, and each shard that is down, has at most one probe at a time."""
+        if subject not in self._probes:
+            self._probes[subject] = asyncio.create_task(probe())
+            self._probes[subject].add_done_callback(lambda _: self._probes.pop(subject))
 
     def check(self, pool: Pool, connect_timeout_s: float) -> None:
         """Call after each sweep of the pool."""
-        if pool in self._probes:
-            return
         for server in pool.opened:
             if server.is_busy() and server.silent_sweeps >= SUSPECT_SWEEPS:
-                probe = asyncio.create_task(_probe(pool, server.address, max(PROBE_S, connect_timeout_s)))
-                probe.add_done_callback(lambda _: self._probes.pop(pool))
-                self._probes[pool] = probe
+                self.start_probe(pool, partial(_probe, pool, server.address, max(PROBE_S, connect_timeout_s)))
                 return
 
     def stop(self) -> None:
@@ -126,7 +128,7 @@ class Backends:
         self.config = config
         self.table = RoutingTable()
         self.plans = PlanCache(self.table)
-        self._failures: dict[str, str] = {}
+        self._failed_pools: dict[str, Pool] = {}
         self.accounts: dict[tuple[str, str], Account] = {}
         self.liveness = Liveness()
         self.in_use = asyncio.Event()
@@ -167,7 +169,7 @@ class Backends:
         if shard not in account.pools:
             account.pools[shard] = self._new_pool(account, shard, shard_address(self.config, self.table.map, shard))
             account.pools[shard].set_fencing(self.table.map.fencing)
-            account.pools[shard].failures = self._failures
+            account.pools[shard].failed_pools = self._failed_pools
         return account.pools[shard]
 
     def _new_pool(self, account: Account, shard: str, address: ServerUrl, standby: bool = False) -> Pool:
@@ -313,12 +315,26 @@ class Backends:
         return {pool.shard: pool.failure for pool in primaries if pool.failed_at > recently}
 
     def last_seen_down(self) -> dict[str, str]:
-        """Like `unavailable`, but a shard stays until the router has reached it again. Time alone shows no recovery."""
-        reached = {pool.shard for account in self.accounts.values() for pool in account.pools.values() if pool.idle or pool.busy}
-        unreached = set(self.shard_names()) - reached
-        return {shard: error for shard, error in self._failures.items() if shard in unreached} | self.unavailable()
+        """Like `unavailable`, but a shard stays until a client or a probe has reached it again. Time alone shows no recovery."""
+        return {shard: pool.failure for shard, pool in self._failed_pools.items()}
+
+    async def _probe_recovery(self, pool: Pool) -> None:
+        """Repeat the login that failed, so that a shard counts as up again even if no client needs it."""
+        if pool.shard in self.shard_names():  # otherwise it was drained
+            address = shard_address(self.config, self.table.map, pool.shard)
+            url = address._replace(user=pool.url.user, password=pool.url.password)
+            try:
+                server = await connect(pool.shard, url, self.config.connect_timeout)
+                server.close()
+            except SqlError as error:
+                if error.sqlstate == CANNOT_CONNECT:  # any other error is the server's answer
+                    await asyncio.sleep(PROBE_S)
+                    return
+        self._failed_pools.pop(pool.shard, None)
 
     def sweep(self) -> None:
+        for shard, pool in self._failed_pools.items():
+            self.liveness.start_probe(shard, partial(self._probe_recovery, pool))
         for key, account in list(self.accounts.items()):
             for pool in account.all_pools():
                 pool.sweep(close_all=pool.shard not in self.shard_names())

@@ -37,8 +37,8 @@ class Pool:
         self.fencing = False
         self.failed_at = -1e9
         self.failure = ""
-        self.failures: dict[str, str] = {}
-        """By shard, the error of the latest connection attempt. The router shares it among the primaries' pools, which it outlasts."""
+        self.failed_pools: dict[str, Pool] = {}
+        """By shard, the pool whose connection attempt failed last. The router shares it among the primaries' pools."""
         self._config = config
         self._size = 1 if dedicated else config.pool_size
         self._standby = standby
@@ -118,7 +118,7 @@ class Pool:
         except SqlError as error:
             if error.sqlstate == CANNOT_CONNECT:
                 self.failed_at, self.failure = monotonic(), error.message
-                self.failures[self.shard] = error.message
+                self.failed_pools[self.shard] = self
             raise
         except asyncio.CancelledError:
             # Clients whose timeout is below `connect_timeout` would otherwise never fall back to the primary.
@@ -126,7 +126,7 @@ class Pool:
                 self.failed_at, self.failure = monotonic(), "the replica is slow to accept connections"
             raise
         self.failed_at = -1e9
-        self.failures.pop(self.shard, None)
+        self.failed_pools.pop(self.shard, None)
         self._last_address = server.address
         self.opened.append(server)
         return server

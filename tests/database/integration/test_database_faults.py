@@ -108,6 +108,21 @@ def test_dead_shard_fails_only_its_queries(server, tmp_path):
 
 
 @pytest.mark.slow
+def test_status_shows_a_recovery_that_no_client_has_seen(tmp_path):
+    with PostgresServer() as shard, ShardedDatabase(tmp_path, {"a": shard}).init().router() as router:
+
+        def unavailable():
+            return list(router.get("/status")["database"]["unavailable"])
+
+        shard.kill()
+        with pytest.raises(psycopg.OperationalError):
+            router.query("SELECT 1")
+        assert unavailable() == ["a"]
+        shard.start()
+        wait_until(lambda: not unavailable(), "the status to show the recovery")
+
+
+@pytest.mark.slow
 def test_replica_serves_bounded_reads_and_is_followed_when_promoted(server, tmp_path):
     with PostgresServer() as primary:
         database = ShardedDatabase(tmp_path, {"a": server, "b": primary}, tables=TABLES).init(SCHEMA)
