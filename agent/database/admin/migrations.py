@@ -16,12 +16,12 @@ from agent.database.admin.inspection import check_new_shard
 from agent.database.admin.installation import install
 from agent.database.admin.script import migration_statements, step_kind
 from agent.database.sql import reference_tables
-from agent.database.sql.effects import words_of
+from agent.database.sql.effects import redirect_setval, words_of
 from agent.database.sql.placement import assign
 from agent.database.sql.quoting import verbatim
 from agent.database.sql.schema_change import UPDATE_GUARDS, SchemaChange
 from agent.database.sql.shard_map import REVISION, Schema, Shard, ShardMap
-from agent.database.sql.syntax import kind_of, parse
+from agent.database.sql.syntax import deparse, kind_of, parse
 
 
 def first_map(cluster: Cluster, buckets: int) -> ShardMap:
@@ -77,7 +77,11 @@ def migrate(cluster: Cluster, name: str, script: str) -> list[str]:
 
 def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
     home, *others = cluster.servers()
+    tree = parse(sql)
+    node = tree.stmts[0].stmt
     kind = step_kind(sql, change.map)
+    if node.HasField("do_stmt") and redirect_setval(node, change.map.schema):
+        sql = deparse(tree)
     if kind == "schema":
         cluster.run(change.apply(sql))
         return
@@ -95,10 +99,18 @@ def _run_statement(cluster: Cluster, change: SchemaChange, sql: bytes) -> None:
         home.run(statement)
         changes = home.text(reference_tables.TAKE_CHANGES)
         cluster.run(reference_tables.replicate(changes, home.name, [server.name for server in others], repeated))
+        _repeat_setval(home, others)
     for step in repeated:
         change.log(step, kind="data")
-    if kind_of(parse(sql).stmts[0].stmt) == "truncate_stmt":
+    if kind_of(node) == "truncate_stmt":
         cluster.run(change.skip_stored_ids(words_of(sql.decode())))
+
+
+def _repeat_setval(home: Server, others: list[Server]) -> None:
+    if calls := home.text(t"SELECT current_setting('pilotfish.setval', true)"):
+        for server in others:
+            server.run(verbatim(calls.decode()))
+        home.run(t"SET LOCAL pilotfish.setval = ''")
 
 
 def record(cluster: Cluster, change: SchemaChange, digest: str = "", **changes: object) -> ShardMap:

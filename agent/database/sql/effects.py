@@ -32,7 +32,8 @@ _VOID_ARGUMENTS_MAX: Final = 8
 """A longer call may have only one void parameter before its key, since the combinations multiply."""
 _NAME_WORDS_MAX: Final = 256
 _STRING: Final = r"\b[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'"
-_CODE_NOISE: Final = re.compile(rf"({_STRING})|--[^\n]*|/\*.*?\*/", re.DOTALL)
+_COMMENT: Final = r"--[^\n]*|/\*.*?\*/"
+_CODE_NOISE: Final = re.compile(rf"({_STRING})|{_COMMENT}", re.DOTALL)
 _DEFINITION: Final = re.compile(r"\b(?:create(?!\s+temp)|alter|drop|grant|revoke|comment\s+on)\s[^;]*", re.IGNORECASE)
 _SETTINGS: Final = re.compile(
     r"(?:^|;|\b(?:begin|then|else|loop)|\bexecute\s+(?:format\s*\(\s*)?')\s*"
@@ -41,6 +42,7 @@ _SETTINGS: Final = re.compile(
     re.IGNORECASE,
 )
 _DYNAMIC: Final = re.compile(r"\bexecute\b(?!\s+(function|procedure)\b)", re.IGNORECASE)
+_SETVAL: Final = r"(?<![\w.])(?P<qualifier>pg_catalog\.)?(?P<call>setval\s*\()"
 _SESSION: Final = re.compile(
     r"\btemp(orary)?\s+table\b|advisory_(un)?lock|\b(currval|lastval|setseed)\b|set_config\s*\(\s*[^\s']", re.IGNORECASE
 )
@@ -70,6 +72,27 @@ def code_of(block: pg.DoStmt) -> str:
     return ""
 
 
+def redirect_setval(node: pg.Node, schema: Schema) -> bool:
+    """Make a DO block or a temporary routine call `pilotfish.setval`. Returns whether it changed the statement.
+
+    The real setval would move one shard's sequence, and no rollback undoes that. The shards redirect stored routines by the same rule.
+    """
+    if "setval" in schema.routines:
+        return False
+
+    def redirected(found: re.Match[str]) -> str:
+        return f"/*{found['qualifier'] or ''}*/pilotfish.{found['call']}" if found["call"] else found[0]
+
+    changed = False
+    definitions = [option for option in (*node.do_stmt.args, *node.create_function_stmt.options) if option.def_elem.defname == "as"]
+    for body in (text for option in definitions for text in find(option, pg.String)):
+        code = body.sval
+        skipped = _COMMENT if _DYNAMIC.search(code) else f"{_STRING}|{_COMMENT}"  # EXECUTE may run a string
+        body.sval = re.sub(f"{skipped}|{_SETVAL}", redirected, code, flags=re.IGNORECASE | re.DOTALL)
+        changed |= body.sval != code
+    return changed
+
+
 def code_block(block: pg.DoStmt, schema: Schema) -> tuple[Usage, bool]:
     """What a DO block uses apart from the objects that it defines, and whether it changes the schema."""
     code = code_of(block)
@@ -82,6 +105,8 @@ def code_block(block: pg.DoStmt, schema: Schema) -> tuple[Usage, bool]:
         rest = re.sub(_STRING, "", rest)
     if _SESSION.search(code):
         traits.add("session")
+    if "pilotfish.setval" in code.lower():
+        traits.add("sets_sequences")
     words = words_of(rest)
     written = [(first or second).lower() for first, second in _SETTINGS.findall(code)]
     settings = {re.sub(r"time\s+zone", "timezone", name) for name in written}
@@ -136,6 +161,8 @@ def apply_usage(plan: StatementPlan, usage: Usage, schema: Schema, subject: str,
     plan.tables += usage.relations
     if not runs:
         return
+    if "sets_sequences" in usage.traits:
+        _note_setval(plan, schema)
     sequences = usage.relations & schema.sequences
     if sequences or is_dynamic or usage.traits & {"session", "last_values"}:
         note_hidden_last_values(plan, sequences)
@@ -365,14 +392,20 @@ def _draw(plan: StatementPlan, call: pg.FuncCall, analysis: Analysis, schema: Sc
     plan.needs_primary = plan.writes = plan.draws = True
 
 
+def _note_setval(plan: StatementPlan, schema: Schema) -> None:
+    """setval runs on the home shard, and the router repeats it on the others for the sequences that they draw from."""
+    plan.writes = plan.needs_home = plan.draws = True
+    if schema.sequences:
+        plan.sets_sequences = plan.needs_session = True
+
+
 def _redirect(plan: StatementPlan, call: pg.FuncCall, schema: Schema) -> bool:
     """Make setval or pg_advisory_unlock_all call Pilotfish's own version, if needed. Returns whether it did."""
     name = names(call.funcname)[-1]
     if name == "setval":
-        plan.writes = plan.needs_home = plan.draws = True
+        _note_setval(plan, schema)
         if not schema.sequences:
             return False
-        plan.sets_sequences = plan.needs_session = True
     else:
         plan.may_unpin = plan.prefers_home = True
     del call.funcname[:-1]  # the real pg_advisory_unlock_all would release the fence lock

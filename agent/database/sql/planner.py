@@ -15,6 +15,7 @@ from agent.database.sql.effects import (
     follow_settings,
     is_temporary,
     note_hidden_last_values,
+    redirect_setval,
     reference_tables_of,
     refuse_field_calls,
 )
@@ -78,8 +79,10 @@ def _plan_whole(sql: bytes, shard_map: ShardMap, literals: Literals | None) -> S
     kind = kind_of(node)
     into = node.create_table_as_stmt.into if kind == "create_table_as_stmt" else node.select_stmt.into_clause
     if kind == "do_stmt":
+        replacement = deparse(tree) if redirect_setval(node, schema) else b""
         usage, changes_schema = code_block(node.do_stmt, schema)
         plan = StatementPlan(kinds.SCHEMA_CHANGE) if changes_schema else home_plan()
+        plan.replacement = replacement
         apply_usage(plan, usage, schema, "the DO block")
         plan.reference_tables = reference_tables_of(usage, schema)
         return plan
@@ -87,6 +90,8 @@ def _plan_whole(sql: bytes, shard_map: ShardMap, literals: Literals | None) -> S
         plan = _plan_data(tree, shard_map, literals) if into.HasField("rel") else home_plan()
         plan.writes = plan.needs_home = plan.cannot_prepare = plan.needs_session = True
         plan.pin = kinds.PINNED
+        if redirect_setval(node, schema):
+            plan.replacement = deparse(tree)
         return plan
     if kind in _USE_ROWS and not into.HasField("rel"):
         return _plan_data(tree, shard_map, literals)

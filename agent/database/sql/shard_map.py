@@ -63,8 +63,8 @@ class Usage(Struct, frozen=True):
     routines: frozenset[str] = frozenset()
     traits: frozenset[str] = frozenset()
     """`dynamic` runs generated SQL, `session` keeps state in the connection, `home` takes locks, `notifies`, `volatile`,
-    `supplies_ids` may give the id in a widened primary key, `last_values` has currval or lastval in an expression, and `foreign` is a
-    foreign table.
+    `supplies_ids` may give the id in a widened primary key, `last_values` has currval or lastval in an expression,
+    `sets_sequences` calls setval, and `foreign` is a foreign table.
     """
     settings: frozenset[str] = frozenset()
     """The settings that it may change."""

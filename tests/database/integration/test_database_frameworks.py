@@ -139,6 +139,75 @@ def test_a_restart_that_meets_no_stored_id_takes_effect(db, restart, first):
     assert len(set(ids)) == 50
 
 
+RESETS = """
+CREATE OR REPLACE FUNCTION reset(name text, value bigint) RETURNS bigint LANGUAGE sql AS $$ -- it's any sequence
+    SELECT pg_catalog.SETVAL (name, value) WHERE 'setval(' = 'set' || 'val(' $$;
+CREATE OR REPLACE FUNCTION reset_atomic(value bigint) RETURNS bigint RETURN setval('scores_id_seq', value);
+CREATE OR REPLACE PROCEDURE reset_generated(value bigint) LANGUAGE plpgsql AS $$
+    BEGIN EXECUTE format('SELECT setval(%L, %s)', 'scores_id_seq', value); END $$;
+CREATE TABLE IF NOT EXISTS resets (value bigint);
+CREATE OR REPLACE FUNCTION on_reset() RETURNS trigger LANGUAGE plpgsql AS $$
+    BEGIN PERFORM reset('scores_id_seq', NEW.value); RETURN NEW; END $$;
+CREATE OR REPLACE TRIGGER on_reset AFTER INSERT ON resets FOR EACH ROW EXECUTE FUNCTION on_reset();
+"""
+
+
+@pytest.mark.parametrize(
+    "reset",
+    [
+        "DO $$ BEGIN PERFORM setval('scores_id_seq', {}); END $$",
+        "DO $$ BEGIN EXECUTE 'SELECT pg_catalog.setval(''scores_id_seq'', {})'; END $$",
+        "DO $$ BEGIN CREATE TABLE IF NOT EXISTS resets (); PERFORM setval('scores_id_seq', {}); END $$",
+        "SELECT reset('scores_id_seq', {})",
+        "SELECT reset_atomic({})",
+        "CALL reset_generated({})",
+        "INSERT INTO resets VALUES ({})",
+    ],
+)
+def test_setval_in_code_repeats_no_id_and_moves_every_shard_forward(db, reset):
+    db.execute(f"{RESETS} TRUNCATE scores, bonuses RESTART IDENTITY")
+    earlier = insert_for_many_users(db, "scores")
+    db.execute(reset.format(1))
+    assert set(earlier).isdisjoint(insert_for_many_users(db, "scores", 50))
+    db.execute(reset.format(100_002))
+    ids = insert_for_many_users(db, "scores", 100)
+    assert 100_002 < min(ids) <= 100_002 + 64
+    assert len(set(ids)) == 50
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "DO $$ BEGIN PERFORM setval('scores_id_seq', 1); RAISE 'undone'; END $$",
+        "CREATE FUNCTION pg_temp.reset_once() RETURNS bigint LANGUAGE sql AS $$ SELECT setval('scores_id_seq', 1) $$;"
+        "SELECT pg_temp.reset_once() / 0",
+        "CREATE OR REPLACE PROCEDURE restart() LANGUAGE plpgsql AS 'BEGIN ALTER SEQUENCE scores_id_seq RESTART; END'; CALL restart()",
+    ],
+)
+def test_code_that_fails_after_a_reset_repeats_no_id(db, code):
+    db.execute("TRUNCATE scores, bonuses RESTART IDENTITY")
+    earlier = insert_for_many_users(db, "scores")
+    with pytest.raises(psycopg.Error, match=r"undone|division by zero|its sequence on only one shard"):
+        db.execute(code)
+    assert set(earlier).isdisjoint(insert_for_many_users(db, "scores", 50))
+
+
+def test_setval_in_a_migration_moves_every_shard_forward(database, db):
+    db.execute("TRUNCATE scores, bonuses RESTART IDENTITY")
+    database.run("migrate", database.file("reset.sql", "DO $$ BEGIN PERFORM setval('scores_id_seq', 100002); END $$"))
+    ids = insert_for_many_users(db, "scores")
+    assert min(ids) > 100_002
+    assert len(set(ids)) == 50
+
+
+def test_routines_that_call_setval_are_shown_as_they_were_written(server, db):
+    definitions = "SELECT prosrc, pg_get_functiondef(oid) FROM pg_proc WHERE proname LIKE 'reset%' ORDER BY proname"
+    db.execute(RESETS)
+    with psycopg.connect(server.create_database("plain_resets")) as plain:
+        plain.execute(f"CREATE SEQUENCE scores_id_seq; {RESETS}")
+        assert db.execute(definitions).fetchall() == plain.execute(definitions).fetchall()
+
+
 def test_a_restart_is_refused_where_the_snapshot_may_lack_ids(db):
     insert_for_many_users(db, "scores")
     db.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")

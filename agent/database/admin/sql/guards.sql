@@ -115,13 +115,14 @@ BEGIN
     )) WHERE EXISTS (TABLE pilotfish.guards_enabled);
 END $$;
 
--- Changes whenever a definition does that must be equal on all shards: a distributed table's, or a function's.
+-- Changes whenever a definition does that must be equal on all shards: a distributed table's, its sequence's, or a function's.
 CREATE OR REPLACE FUNCTION pilotfish.definitions_version() RETURNS text STABLE LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     tables oid[] := ARRAY(SELECT relid FROM pilotfish.distributed());
 BEGIN
     RETURN md5(ARRAY(
         SELECT concat(oid, relowner, relacl, relrowsecurity, relforcerowsecurity) FROM pg_class WHERE oid = ANY (tables)
+        UNION ALL SELECT pg_relation_filenode(s)::text FROM pilotfish.interleaved() s  -- RESTART gives it a new file
         UNION ALL SELECT xmin::text FROM pg_attribute WHERE attrelid = ANY (tables)
         UNION ALL SELECT xmin::text FROM pg_constraint WHERE conrelid = ANY (tables)
         UNION ALL SELECT xmin::text FROM pg_index WHERE indrelid = ANY (tables)
@@ -141,7 +142,7 @@ END $$;
 CREATE OR REPLACE FUNCTION pilotfish.check_definitions() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_catalog.current_setting('pilotfish.definitions') <> pilotfish.definitions_version() THEN
-        RAISE 'generated SQL would change a function or a distributed table on only one shard'
+        RAISE 'generated SQL would change a function, a distributed table or its sequence on only one shard'
             USING ERRCODE = '0A000', HINT = 'Send that DDL as a statement of its own. If another session has changed the schema, retry.';
     END IF;
 END $$;

@@ -71,7 +71,7 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET check_function_bodies = o
 $body$;
 
 CREATE OR REPLACE FUNCTION pilotfish.without_prologue(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$
-    SELECT pg_catalog.replace(pilotfish.without_key_check($1), pilotfish.prologue(), '')
+    SELECT pg_catalog.replace(pilotfish.without_key_check(pilotfish.without_setval_redirect($1)), pilotfish.prologue(), '')
 $$;
 
 CREATE OR REPLACE FUNCTION pilotfish.pg_get_functiondef(oid) RETURNS text STABLE STRICT LANGUAGE sql AS $$
@@ -79,5 +79,5 @@ CREATE OR REPLACE FUNCTION pilotfish.pg_get_functiondef(oid) RETURNS text STABLE
 $$;
 
 CREATE OR REPLACE FUNCTION pilotfish.pg_get_function_sqlbody(oid) RETURNS text STABLE STRICT LANGUAGE sql AS $$
-    SELECT pilotfish.without_key_check(pg_catalog.pg_get_function_sqlbody($1))
+    SELECT pilotfish.without_prologue(pg_catalog.pg_get_function_sqlbody($1))
 $$;

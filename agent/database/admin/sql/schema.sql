@@ -140,6 +140,8 @@ STABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp SET jit = off AS $body
     traits AS (
         SELECT proname, trait FROM routine, (VALUES
             ('dynamic', '\mexecute\M(?!\s+(function|procedure)\M)|\m(dblink|(query|table|schema|database)_to_xml|crosstab|ts_stat)'),
+            ('dynamic', '(^|;|\m(begin|then|else|loop))\s*alter\s+sequence\M'),  -- for pilotfish.check_definitions
+            ('sets_sequences', '\mpilotfish\.setval\M'),
             ('session', '\mtemp(orary)?\s+table\M|advisory_(un)?lock|\m(currval|lastval|setseed)\M|set_config\s*\(\s*[^\s'']'),
             ('home', 'advisory_xact_lock'),
             ('notifies', '\m(pg_)?notify\M')

@@ -78,7 +78,7 @@ BEGIN
             PERFORM pilotfish.interleave(found.s, value - 1);
         ELSIF found.seqincrement <> 64 OR value <> pilotfish.own_value(value) THEN
             RAISE 'sequence % would repeat ids across shards', found.s USING ERRCODE = '0A000',
-                HINT = 'Call setval() outside DO blocks, keep the increment, and add serial columns before the table has rows.';
+                HINT = 'Keep the increment, and add serial columns before the table has rows.';
         END IF;
         IF (SELECT seqstart <> pilotfish.own_value(seqstart) FROM pg_sequence WHERE seqrelid = found.s) THEN  -- TRUNCATE goes back to it
             EXECUTE format('ALTER SEQUENCE %s START %s', found.s, pilotfish.own_value(found.seqstart));
@@ -156,7 +156,7 @@ CREATE OR REPLACE FUNCTION pilotfish.restart_after(floors json) RETURNS void LAN
     WHERE pilotfish.last_value(key::regclass) < value::bigint
 $$;
 
--- Replaces setval in routed statements. The router repeats it on the other shards.
+-- Replaces setval in statements, DO blocks and routines. The router repeats it on the other shards, with the client's privileges.
 -- A sequence of widened ids never goes back: no shard can tell which of them the others, or open transactions, still have.
 CREATE OR REPLACE FUNCTION pilotfish.setval(sequence regclass, value bigint, used boolean DEFAULT true) RETURNS bigint
 STRICT LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -169,10 +169,41 @@ BEGIN
     ELSE
         PERFORM setval(sequence, pilotfish.own_value(value + used::int), false);
     END IF;
-    PERFORM set_config('pilotfish.setval', concat(current_setting('pilotfish.setval', true),
-        format('SELECT pilotfish.setval(%L, %s, %L);', sequence, value, used)), true);
+    IF has_sequence_privilege(pilotfish.caller(), sequence, 'UPDATE') THEN
+        PERFORM set_config('pilotfish.setval', concat(current_setting('pilotfish.setval', true),
+            format('SELECT pilotfish.setval(%L, %s, %L);', sequence, value, used)), true);
+    END IF;
     RETURN value;
 END $$;
+
+-- A routine's body that calls pilotfish.setval instead, as agent/database/sql/effects.py writes it for a DO block.
+-- Strings count as code if the body has EXECUTE. A comment keeps the original qualifier, for pilotfish.without_setval_redirect.
+CREATE OR REPLACE FUNCTION pilotfish.with_setval_redirect(body text) RETURNS text
+IMMUTABLE LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $body$
+    SELECT string_agg(coalesce(token[3], format('/*%s*/pilotfish.%s', token[1], token[2])), '' ORDER BY number)
+    FROM concat(CASE WHEN body !~* '\mexecute\M' THEN $$e'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"[^"]*"|$$ END) quoted,
+        regexp_matches(body, '(pg_catalog\.)?(setval\s*\()|(' || quoted || '--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/|[\w.]+|.)', 'gi')
+        WITH ORDINALITY tokens (token, number)
+$body$;
+
+-- The body as its author wrote it. One in BEGIN ATOMIC or RETURN form has lost the comment.
+CREATE OR REPLACE FUNCTION pilotfish.without_setval_redirect(text) RETURNS text IMMUTABLE LANGUAGE sql AS $$
+    SELECT pg_catalog.regexp_replace($1, '(?:/\*(pg_catalog\.)?\*/)?pilotfish\.(?=setval\s*\()', '\1', 'gi')
+$$;
+
+-- Redirects the calls in the user's routines, unless the name may mean the user's own function.
+CREATE OR REPLACE FUNCTION pilotfish.redirect_setval() RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp SET check_function_bodies = off AS $$
+    WITH routines AS MATERIALIZED (
+        SELECT p.oid, source FROM pg_proc p JOIN pg_language l ON l.oid = prolang, coalesce(pg_get_function_sqlbody(p.oid), prosrc) source
+        WHERE p.oid >= 16384 AND lanname IN ('sql', 'plpgsql') AND source ~* 'setval'
+        AND pilotfish.is_user_schema(pronamespace) AND pg_has_role(proowner, 'USAGE')
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = (p.tableoid, p.oid, 'e')))
+    SELECT pilotfish.run_all(ARRAY(
+        SELECT replace(pg_get_functiondef(oid), source, wanted) FROM routines, pilotfish.with_setval_redirect(source) wanted
+        WHERE source <> wanted))
+    WHERE NOT EXISTS (SELECT FROM pg_proc WHERE proname = 'setval' AND pilotfish.is_user_schema(pronamespace))
+$$;
 
 -- What pg_dump reads instead of a sequence. The router has stored the highest values of all shards in pilotfish.floors.
 CREATE OR REPLACE FUNCTION pilotfish.pg_get_sequence_data(sequence regclass, OUT last_value bigint, OUT is_called boolean)

@@ -253,6 +253,7 @@ BEGIN
     ));
     IF only_table IS NULL THEN
         PERFORM pilotfish.check_sequences();
+        PERFORM pilotfish.redirect_setval();
         PERFORM pilotfish.add_prologues();
         PERFORM pilotfish.update_key_checks();
         PERFORM pilotfish.update_id_triggers();
