@@ -129,7 +129,7 @@ PurgeFollower._relay_to = skip
 A_FULL_QUEUE_DROPS_DELETES = """
 from agent.cache.objects.write_behind import WriteBehindQueue
 add = WriteBehindQueue.add
-WriteBehindQueue.add = lambda self, *write, **named: len(self) < self._entries_max and add(self, *write, **named)
+WriteBehindQueue.add = lambda self, *write, **named: self.bytes < self._bytes_max and add(self, *write, **named)
 """
 ONE_INVALIDATION_PER_ROUND_TRIP = """
 import agent.cache.objects.region_stream as stream
