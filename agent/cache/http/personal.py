@@ -11,7 +11,7 @@ UNUSED_SHARE: Final = 64
 
 
 class PersonalCopies(Lru):
-    """Holds personal copies in the room that shared entries leave. `Node.freq` is 1 once a copy has been used."""
+    """Holds personal copies apart from the shared entries. `Node.freq` is 1 once a copy has been used."""
 
     def __init__(self, capacity: int) -> None:
         super().__init__(capacity)

@@ -22,6 +22,8 @@ VARIANTS_MAX: Final = 64
 USERS_MAX: Final = 4_096
 """Maximum personal copies per key."""
 FILLING_SHARE: Final = 4
+PERSONAL_SHARE: Final = 4
+"""Personal copies can always have this fraction of the store. Otherwise, assets that stay fresh for a year would keep them out for good."""
 ABANDONED_S: Final = 60.0
 """A shared entry that nobody has revalidated for this long after its expiry yields to personal copies."""
 EVERY_FILL: Final = b"*"
@@ -54,7 +56,7 @@ class CacheStore:
     """A size-bounded response store with a pluggable eviction policy.
 
     A key's `Slot` holds its variants, and further indexes find entries for purges. `put` tells the policy of an entry, and unlinks those
-    that the policy evicts. Personal copies have a policy of their own, whose capacity is the room that the shared entries leave.
+    that the policy evicts. Personal copies have a policy of their own, and `_divide_room` sets the capacities of both.
 
     A purge's caller also raises a watermark in `purges`, so that a fill which began at an earlier `epoch` learns from `purged_since` that
     it must not be stored.
@@ -139,7 +141,7 @@ class CacheStore:
             return False
         if slot is not None:
             self._make_room_in(slot, entry)
-        if entry.length > self.object_bytes_max or entry.size > self.size_bytes:
+        if entry.length > self.object_bytes_max or entry.size > self._policy_of(entry).capacity:
             stats.rejected += 1
             return False
         slot = self.slots.get(entry.key)
@@ -162,7 +164,7 @@ class CacheStore:
         stats.inserts += 1
         for evicted in self._policy_of(entry).insert(entry):
             self._evicted(evicted)
-        self._fit_personal()
+        self._divide_room()
         return entry.queue != 0
 
     def _admits_personal(self, entry: Entry, slot: Slot | None) -> bool:
@@ -190,8 +192,14 @@ class CacheStore:
     def _policy_of(self, entry: Entry) -> Policy:
         return self._personal if entry.is_personal else self.policy
 
-    def _fit_personal(self) -> None:
-        room = self.size_bytes - self.policy.used
+    def _divide_room(self) -> None:
+        """Give personal copies their guaranteed share as they need it, and any further room that the shared entries leave."""
+        guaranteed = self.size_bytes // PERSONAL_SHARE
+        shared_max = self.size_bytes - min(self._personal.used, guaranteed)
+        if shared_max != self.policy.capacity:
+            for evicted in self.policy.resize(shared_max):
+                self._evicted(evicted)
+        room = max(self.size_bytes - self.policy.used, guaranteed)
         self._personal.capacity = room
         if self._personal.used > room:
             for evicted in self._personal.resize(room):
@@ -208,7 +216,7 @@ class CacheStore:
             return False
         self._policy_of(entry).remove(entry)
         self._unlink(entry)
-        self._fit_personal()
+        self._divide_room()
         return True
 
     def _unlink(self, entry: Entry) -> None:
@@ -270,9 +278,7 @@ class CacheStore:
         """Change the limits and evict entries that no longer fit."""
         self.size_bytes = size_bytes
         self.object_bytes_max = min(object_bytes_max, size_bytes)
-        for evicted in self.policy.resize(size_bytes):
-            self._evicted(evicted)
-        self._fit_personal()
+        self._divide_room()
 
     def sweep(self, now: float, budget: int = 200) -> int:
         """Examine up to `budget` keys, remove entries that are useless or must yield their room, and return their number."""

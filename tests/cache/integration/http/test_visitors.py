@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from agent.cache.eviction import NAMES
 from tests.harness.agent import ROOT
 from tests.harness.proxy.caching_agent import Rig, answer
 from tests.harness.wait import wait_until
@@ -22,7 +23,7 @@ def is_hit(client, target, *lines):
 def test_ten_thousand_visitors_cost_the_shared_entries_no_hits():
     """The policy is LRU, which has no defence of its own."""
     with Rig({"web": {"ttl_default": "1h"}}, store={"size": SIZE, "policy": "lru"}) as rig, rig.client() as client:
-        pages = [rig.script(answer("Cache-Control: public, max-age=3600", body=BODY)) for _ in range(150)]
+        pages = [rig.script(answer("Cache-Control: public, max-age=3600", body=BODY)) for _ in range(130)]
         home = rig.script(answer(body=BODY))
         assert not any(is_hit(client, target) for target in [*pages, home])
         shared_bytes = rig.agent.get("/cache")["used_bytes"]
@@ -44,6 +45,17 @@ def test_ten_thousand_visitors_cost_the_shared_entries_no_hits():
         report = " ".join(subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.split())
         assert "responses are kept apart by cookie visitor" in report
         assert "cache.session_cookies" in report
+
+
+@pytest.mark.parametrize("policy", NAMES)
+def test_a_cache_full_of_fresh_assets_keeps_users_pages(policy):
+    with Rig({"web": {"ttl_default": "1h"}}, store={"size": SIZE, "policy": policy}) as rig, rig.client() as client:
+        for _ in range(250):
+            is_hit(client, rig.script(answer("Cache-Control: public, max-age=31536000, immutable", body=BODY)))
+        home = rig.script(answer(body=BODY))
+        rounds = [[is_hit(client, home, f"Cookie: session={user}") for user in range(20)] for _ in range(3)]
+        assert all(rounds[-1])
+        assert rig.agent.get("/cache")["used_bytes"] <= SIZE
 
 
 def test_users_without_a_copy_do_not_wait_for_each_other():

@@ -164,6 +164,7 @@ class StoreMachine(RuleBasedStateMachine):
         if part:
             entry.first, entry.last, entry.complete = 0, size - 1, size + 10
         before = self.reachable()
+        shared_bytes = self.store.policy.used
         kept = self.store.put(entry)
         after = self.reachable()
         assert kept == (entry in after)
@@ -172,8 +173,8 @@ class StoreMachine(RuleBasedStateMachine):
             replaced = other.key == entry.key and (other.variant == entry.variant or other.vary != entry.vary)
             if replaced and (kept or not entry.is_personal):
                 assert other not in after
-            elif entry.is_personal and not other.is_personal and other.fresh_until > 0.0:
-                assert other in after, "a personal copy displaces no shared entry"
+            elif entry.is_personal and not other.is_personal and other.fresh_until > 0.0 and shared_bytes <= self.store.size_bytes * 0.75:
+                assert other in after, "shared entries keep three quarters of the store"
         assert set(after) <= {*before, entry}
         self.held = after
 

@@ -39,17 +39,25 @@ def test_a_workload_gets_room_but_shares_with_no_other(store, vary):
     assert [store.find(b"page").select(head(*lines), POLICY) for lines in callers] == [own, None, None, None]
 
 
-@pytest.mark.parametrize("credential", ["Cookie: sid=ann", "X-User: ann"])
-def test_a_user_behind_a_workload_gets_no_room(store, credential):
-    assert not store.put(entry("page", WEB, credential))
-    assert not store.put(entry("page", credential, WEB))
+def request_users_pages(store: CacheStore, *lines: str, now: float = 0.0) -> int:
+    """Offer more pages than the store can hold, and return the bytes of the personal copies."""
+    for number in range(200):
+        store.put(entry(f"page-{number}", *lines, now=now))
+    return sum(each.size for each in store.entries() if each.is_personal)
+
+
+@pytest.mark.parametrize("lines", [["Cookie: sid=ann"], [WEB, "Cookie: sid=ann"], [WEB, "X-User: ann"], ["X-User: ann", WEB]])
+def test_users_get_a_quarter_even_behind_a_workload(store, lines):
+    assert 45_000 < request_users_pages(store, *lines) < 55_000
+    for number in range(200):
+        store.put(entry(f"later-{number}"))
+    assert 45_000 < store.used_bytes - store.policy.used < 55_000
 
 
 def test_users_get_the_room_of_long_expired_entries_and_no_more(store):
-    count = store.count
     assert store.sweep(1000.0) == 0, "nobody wants the room yet"
-    assert not store.put(entry("page", "Cookie: sid=ann"))
+    personal_bytes = request_users_pages(store, "Cookie: sid=ann", now=1000.0)
     assert [store.sweep(now) for now in (50.0, 150.0)] == [0, 0]
-    assert store.sweep(1000.0) in (1, 2)
-    assert store.put(entry("page", "Cookie: sid=ann", now=1000.0))
-    assert store.sweep(1000.0) == 0 and store.count >= count - 1
+    assert store.sweep(1000.0) in (1, 2, 3, 4)
+    assert store.sweep(1000.0) == 0
+    assert request_users_pages(store, "Cookie: sid=ann", now=1000.0) > personal_bytes
