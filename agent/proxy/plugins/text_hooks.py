@@ -116,6 +116,14 @@ async def _decoded[Result](work: Callable[[bytes], Result], body: bytes) -> Resu
     return await asyncio.to_thread(work, body) if len(body) > INLINE_BYTES_MAX else work(body)
 
 
+async def _leave_out_refused_lines(host: PluginHost, request: RequestView, recalled: PromptText) -> None:
+    """Each line of the recalled text is one quote. The text stays refused unless the plugins blame some of them."""
+    lines = [PromptText(line, USER) for line in recalled.text.splitlines(keepends=True)]
+    if await screen(host, request, lines) is None and any(line.refusal is not None for line in lines):
+        recalled.text = "".join(line.text for line in lines if line.refusal is None)
+        recalled.refusal = None
+
+
 async def screen_body(host: PluginHost, request: RequestView, body: bytes, admitted: Sequence[str] | None) -> bytes | Refusal:
     """Return the body to send. While the hooks wait, only the texts are kept beside it, within its reader's claim on the byte budget.
 
@@ -138,6 +146,8 @@ async def screen_body(host: PluginHost, request: RequestView, body: bytes, admit
         return refusal
     changes: dict[tuple[str, str], str] = {}
     for original, screened, ending in zip(originals, texts, endings, strict=True):
+        if screened.refusal is not None and ending:
+            await _leave_out_refused_lines(host, request, screened)
         if screened.refusal is not None and (admitted is None or original.role == SYSTEM):
             return screened.refusal
         text = screened.text + ending if screened.refusal is None else ending or WITHHELD

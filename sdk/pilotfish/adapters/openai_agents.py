@@ -23,6 +23,16 @@ def _text_of(item: dict[str, Any]) -> str:
     return content if isinstance(content, str) else "\n".join(part["text"] for part in content if part.get("text"))
 
 
+def _with_text(question: dict[str, Any], assembled: str) -> dict[str, Any]:
+    """A question of several parts, with the text that the agent has assembled. That ends with its own, unless a plugin has masked it."""
+    own, parts = _text_of(question), question["content"]
+    if assembled.endswith(own):
+        leading = assembled.removesuffix(own)
+    else:
+        leading, parts = assembled, [part for part in parts if not part.get("text")]
+    return {**question, "content": [{"type": "input_text", "text": leading}, *parts] if leading else parts}
+
+
 class PilotfishSession(SessionABC):
     """Each item is the payload of one message, so watches, search, export and erasure cover it. `persona` is of an `AsyncSidecar`."""
 
@@ -60,8 +70,7 @@ class PilotfishSession(SessionABC):
         messages = list(context.messages)
         instructions = messages.pop(0)["content"] if messages[0]["role"] == "system" else None
         if not isinstance(question["content"], str):  # the agent has only its text
-            parts = [{"type": "input_text", "text": context.prompt.recalled}] if context.prompt.recalled else []
-            messages[-1] = {**question, "content": parts + question["content"]}
+            messages[-1] = _with_text(question, _text_of(messages[-1]))
         return ModelInputData(input=cast(list[TResponseInputItem], messages + later), instructions=instructions)
 
     async def _stored_question(self, text: str, later_items: int) -> str:

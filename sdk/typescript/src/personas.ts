@@ -184,6 +184,11 @@ export class Persona {
     return withMessages({ conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) }, context);
   }
 
+  /** Throws PlanExceeded once the user's tokens have reached `plan`. For a reply that is not opened by `turn`. */
+  async checkPlan(user: string, plan: string, options: CallOptions = {}): Promise<void> {
+    await this.#send("POST", "turns", { ...options, json: { user, plan, question: "", dry_run: true } });
+  }
+
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
   async continueMessage(conversation: string, id: string, options: Options<WriterOptions> = {}): Promise<ReplyWriter> {
     const [call, writing] = splitOptions(options);

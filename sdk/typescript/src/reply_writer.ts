@@ -210,6 +210,8 @@ export class ReplyWriter {
   readonly id: string;
   /** The ID of the version that is written. */
   readonly alternative: string;
+  /** What the model has reported, which the reply's end adds to its metadata. */
+  reported?: { usage: unknown; model?: unknown };
   /** The reply's end records this prompt's sources, and an estimate of its usage unless the metadata has that. */
   prompt: Schemas["Prompt"] | null | undefined;
   readonly #sender: Sender;
@@ -292,9 +294,10 @@ export class ReplyWriter {
   }
 
   #withRecord(outcome: Outcome): Outcome {
-    const { prompt, text, parts } = this;
-    if (!prompt) return outcome;
-    const metadata = { ...(outcome.metadata ?? this.#openedWith) };
+    const { prompt, reported, text, parts } = this;
+    if (!prompt && !reported) return outcome;
+    const metadata: Record<string, unknown> = { ...(outcome.metadata ?? this.#openedWith), ...reported };
+    if (!prompt) return { ...outcome, metadata };
     const { length } = new TextEncoder().encode(text + parts.map((part) => part.text ?? "").join(""));
     if (length) metadata.usage ??= { prompt_tokens: prompt.tokens, completion_tokens: Math.floor(length / BYTES_PER_TOKEN), estimated: true };
     if (Object.keys(prompt.told).length) metadata.told = prompt.told;

@@ -61,7 +61,7 @@ class NewMessages:
         return await forward(encode(edit), {})
 
     async def remember(self, call: Call, forward: Forward) -> Reply:
-        """One refused memory would cost each later prompt its whole recalled block. Lore is the application's own text."""
+        """Lore is the application's own text, so it passes."""
         if not self._moderation.is_active or call.plan.flag("lore"):
             return await forward(call.body, {})
         memory = call.read_body(_MEMORY)

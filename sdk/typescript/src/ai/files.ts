@@ -59,6 +59,15 @@ export async function storableMessage(message: UIMessage, options: FileOptions):
   return { ...message, parts };
 }
 
+/** The stored message, whose text a plugin may have masked, with the files that `storableMessage` has left out. */
+export function withSentFiles(stored: UIMessage, sent: UIMessage): UIMessage {
+  const parts = stored.parts.map((part, index) => {
+    const original = sent.parts[index];
+    return original && isLargeFile(original) ? original : part;
+  });
+  return { ...stored, parts };
+}
+
 /** The chunks to store for one of a reply. The model cannot send a file again, so a failure of `storeFile` is only reported. */
 export async function storableChunks(chunk: UIMessageChunk, reply: { parts: unknown[] }, options: FileOptions): Promise<UIMessageChunk[]> {
   if (!isLargeFile(chunk)) return [chunk];

@@ -44,6 +44,7 @@ export class Recorder {
 
   add(chunk: UIMessageChunk): void {
     this.#hasFailed ||= chunk.type === "error" || chunk.type === "abort";
+    if ("messageMetadata" in chunk) this.#noteUsage(chunk.messageMetadata);
     if (UNSTORED.has(chunk.type) || ("transient" in chunk && chunk.transient)) return;
     this.#waiting.push(chunk);
     this.#hasOutput ||= !FRAMING.has(chunk.type);
@@ -54,6 +55,11 @@ export class Recorder {
     if (!this.#hasFailed) for (const waiting of this.#waiting.filter((chunk) => "messageMetadata" in chunk)) this.#take(waiting);
     this.#writeUpdates();
     await (this.#hasFailed ? this.writer.interrupt() : this.writer.finish());
+  }
+
+  #noteUsage(metadata: unknown): void {
+    const { usage, model } = (metadata ?? {}) as Record<string, unknown>;
+    if (usage) this.writer.reported = { usage, model };
   }
 
   #take(chunk: UIMessageChunk): void {

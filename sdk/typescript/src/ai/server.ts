@@ -5,7 +5,7 @@ import { Conflict, InvalidRequest, NotFound, SidecarError } from "../errors.js";
 import { type Part, codePoints } from "../parts.js";
 import type { Message, Persona } from "../personas.js";
 import type { ReplyWriter } from "../reply_writer.js";
-import { type FileOptions, storableChunks, storableMessage } from "./files.js";
+import { type FileOptions, storableChunks, storableMessage, withSentFiles } from "./files.js";
 import { answersIn, streamOf, toUIMessage } from "./messages.js";
 import { type ModelPrompt, type PromptOptions, promptFor } from "./prompt.js";
 import { Recorder } from "./recorder.js";
@@ -25,6 +25,8 @@ export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
   user: string;
   /** Calls the model. */
   generate: (turn: GeneratedTurn) => ReadableStream<UIMessageChunk> | Promise<ReadableStream<UIMessageChunk>>;
+  /** Limits the user's tokens, as in `20000/day`. Once they are used up, the page gets 429, and nothing is stored. */
+  plan?: string;
   /** The most messages that `generate` receives. Default: 100. */
   limit?: number;
   /** Stored at the start of a chat that is still empty, such as a greeting. Give `useChat` the same `messages`, with the same IDs. */
@@ -164,7 +166,8 @@ async function startAnswer(options: Route, { id: chat, trigger }: ChatRequest, m
   const isWritten = !repeated || next?.author === user;
   if (isWritten) await storeQuestion(options, chat, message);
   const [earlier, stored] = await historyUpTo(options, chat, id);
-  const question = isWritten && !options.storeFile ? { ...stored, payload: { ...message } } : stored; // with the files that were left out
+  const mayLackFiles = isWritten && !options.storeFile;
+  const question = mayLackFiles ? { ...stored, payload: { ...withSentFiles(await toUIMessage(persona, stored), message) } } : stored;
   const place = next?.author === persona.name ? { alternative_to: next.id, branch: true } : { reply_to: id, reply_to_version: question.selected ?? id };
   return { history: [...earlier, question], writer: await persona.streamMessage(chat, persona.name, { ...place, user }) };
 }
@@ -249,6 +252,7 @@ export async function respond(request: Request, options: RespondOptions): Promis
   let body: ChatRequest;
   try {
     body = await readRequest(request, options.user);
+    if (options.plan && !body.storeOnly) await options.persona.checkPlan(options.user, options.plan);
     await storeInitialMessages(route, body);
     if (body.storeOnly && body.message) return await storeMessage(route, body.id, body.message);
     turn = await startTurn(route, body);

@@ -4,6 +4,7 @@ import asyncio
 import json
 import secrets
 import time
+from pathlib import Path
 
 import httpx
 import pytest
@@ -12,6 +13,8 @@ from agents.run import CallModelData, ModelInputData
 
 from pilotfish import AsyncSidecar, Sidecar, SidecarError
 from pilotfish.adapters.openai_agents import PilotfishSession
+from tests.across.integration.typescript.conftest import application  # noqa: F401 - a fixture
+from tests.across.integration.typescript.test_typescript_sdk import node
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
 from tests.harness.proxy.upstream import Upstream, response
@@ -103,15 +106,38 @@ def test_a_plugin_refuses_and_masks_before_storage(rig, path):
     assert not any(word in text for word in ("forbidden", "ann@") for text in (*rig.prompts, rig.exported()))
 
 
-def test_a_session_puts_a_masked_question_into_the_prompt_once(rig):
+def with_picture(text):
+    return user([{"type": "input_text", "text": text}, {"type": "input_image", "image_url": "https://files.example/cat.png"}])
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+@pytest.mark.parametrize("ask", [user, with_picture])
+def test_a_session_puts_a_masked_question_into_the_prompt_once(rig, ask, is_stored):
     async def prompt():
         async with AsyncSidecar(rig.http.base_url.netloc.decode(), timeout_s=60) as sidecar:
             session = PilotfishSession(sidecar.persona("mira"), f"{rig.user}/inn", user=rig.user)
-            question = user("I am ann@example.com")
-            await session.add_items([question])
+            question = ask("I am ann@example.com")
+            await session.add_items([question] if is_stored else [])
             return await session.add_context(CallModelData(ModelInputData([question], None), Agent("mira"), None))
 
-    assert asyncio.run(prompt()).input == [user("I am [email]")]
+    assert asyncio.run(prompt()).input == [ask("I am [email]")]
+
+
+def test_a_refused_quote_costs_the_prompt_no_other(rig):
+    rig.mira.remember("Is allergic to nuts", user=rig.user, importance=1)
+    texts = ["My sister is called Liv", "My sister knows the forbidden recipe"]
+    old = [{"id": str(place), "author": rig.user, "time": 1e9 + place, "content": text} for place, text in enumerate(texts)]
+    rig.mira.import_messages(f"{rig.user}/old", old, user=rig.user)
+    assert rig.send(user("What is my sister called?")).status_code == 200
+    assert [word in rig.prompts[-1] for word in ("nuts", "Liv", "</recalled>", "forbidden")] == [True, True, True, False]
+
+
+@pytest.mark.slow
+def test_the_vercel_adapter_sends_masked_text_beside_a_picture_and_keeps_a_plan(rig, application):  # noqa: F811
+    code = Path(__file__).with_name("moderated_adapter.mjs").read_text()
+    address = rig.http.base_url.netloc.decode()
+    node(application, "--input-type=module", "--eval", code, PILOTFISH_API=address, CHAT_USER=rig.user)
+    assert rig.stored() == [["I am [email]", "Aye."]]
 
 
 def test_a_text_is_moderated_once_in_a_turn_and_recalled_text_too(rig):
