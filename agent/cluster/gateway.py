@@ -24,6 +24,7 @@ from agent.cluster.gossip.facts import EndpointFact, RemoteEndpoints, RemoteRegi
 from agent.cluster.gossip.interfaces import AnnouncedEndpoint
 from agent.cluster.gossip.invalidation import FENCE
 from agent.cluster.gossip.messages import Invalidation
+from agent.cluster.identity import OLD_GOSSIP_VERSION
 from agent.cluster.node import ClusterNode
 from agent.cluster.peers import Endpoints
 from agent.cluster.region_endpoints import EndpointRelay
@@ -176,6 +177,8 @@ class Gateway:
         self.retired = [name for name in self.retired[-REGIONS_MAX:] if name not in self.by_region()]
         self.remote_regions = self._remote_regions(wan)
         lan.publisher.publish_regions(self.remote_regions)
+        has_old_agents = any(profile.gossip == OLD_GOSSIP_VERSION for profile in lan.peers.live.values())
+        wan.publisher.publish_regions(RemoteRegions(has_old_agents=has_old_agents))
         self.endpoint_relay.poll(wan)
         alone = now - self._started_at > FIRST_PEER_WAIT_S
         if (lan.gossiper.core.met or alone) and (wan.gossiper.core.met or alone):
@@ -200,7 +203,10 @@ class Gateway:
     def _remote_regions(self, wan: ClusterNode) -> RemoteRegions:
         by_region = self.by_region()
         round_trips = {name: round(wan.swim.rtt_s(names[0]), 5) for name, names in list(by_region.items())[:REGIONS_MAX]}
-        return RemoteRegions(self.lan.region, round_trips, tuple(self.retired))
+        reported = {name for name, report in wan.peers.remote_regions().items() if report.has_old_agents}
+        gateways = (name for names in by_region.values() for name in names)
+        has_old_agents = any(name in reported or wan.peers.live[name].gossip == OLD_GOSSIP_VERSION for name in gateways)
+        return RemoteRegions(self.lan.region, round_trips, tuple(self.retired), has_old_agents)
 
     def members(self) -> list[GatewayMember]:
         """The gateways of all regions, as this one sees them."""

@@ -20,6 +20,7 @@ GOSSIP_VERSION: Final = "2"
 
 Version 1 (release 0.9) has the same messages, but does not qualify the names of objects with the Kubernetes namespace.
 """
+OLD_GOSSIP_VERSION: Final = "1"
 WILDCARDS: Final = ("0.0.0.0", "::")
 SIOCGIFADDR: Final = 0x8915
 """Linux's request for the address of an interface (netdevice(7))."""

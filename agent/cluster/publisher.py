@@ -161,6 +161,8 @@ class Publisher:
 def _regions_changed(before: RemoteRegions, after: RemoteRegions) -> bool:
     if before.own != after.own or before.retired != after.retired or before.seconds.keys() != after.seconds.keys():
         return True
+    if before.has_old_agents != after.has_old_agents:
+        return True
     return any(_moved(before.seconds[name], seconds) for name, seconds in after.seconds.items())
 
 

@@ -73,10 +73,13 @@ class WanRpc:
         self._known: dict[str, float] = {}
         self.own = ""
         """This region's name as other regions know it. Empty until a gateway reports it."""
+        self.has_old_agents = False
+        """Whether release 0.9 runs in another region."""
 
     def poll(self) -> None:
         """Refresh from the gateways' reports. Call it once a second."""
         reports = self.gateway_reports()
+        self.has_old_agents = any(fact.has_old_agents for fact in reports.values())
         nearest: dict[str, float] = {}
         for fact in reports.values():
             self.own = fact.own

@@ -104,12 +104,14 @@ class RemoteRegions(Struct, frozen=True, array_like=True):
     """Key `regions`, published by gateways.
 
     `own` is this region's name. `seconds` maps each region with a live gateway to the round-trip time to its nearest one, or 0 if
-    unmeasured. `retired` names the regions that an operator has closed for good.
+    unmeasured. `retired` names the regions that an operator has closed for good. `has_old_agents` is true while 0.9 runs in another
+    region. Among the gateways of all regions, only that field is set, and it describes the publisher's own region.
     """
 
     own: Short = ""
     seconds: Annotated[dict[Short, Share], Meta(max_length=64)] = {}
     retired: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()
+    has_old_agents: bool = False
 
 
 class HotKeys(Struct, frozen=True, array_like=True):

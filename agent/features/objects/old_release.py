@@ -1,6 +1,7 @@
 """Finds out whether agents or objects of 0.9 remain, so that `Isolation` can skip the plain names where none do.
 
-Agents share objects through a cluster or a tier, so an old one shows as a member, or in a tier's list of clients.
+Agents share objects through a cluster, linked regions or a tier. So an old one shows as a member, in a gateway's report, or in a tier's
+list of clients.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from agent.cache.objects.conditional_puts import JOIN_WAIT_S, POLL_S
 from agent.cache.objects.core.origin import is_foreign_id
 from agent.cache.objects.core.store import Namespace
 from agent.cache.redis.interfaces import TierError
+from agent.cluster.identity import OLD_GOSSIP_VERSION
 from agent.runtime.log import Logger
 from agent.runtime.task_set import TaskSet
 
@@ -20,7 +22,6 @@ if TYPE_CHECKING:
     from agent.cache.redis.tier import RedisTier
     from agent.cluster.node import ClusterNode
 
-OLD_GOSSIP_VERSION: Final = "1"
 RETRY_S: Final = 10.0
 CLIENTS_POLL_S: Final = 5.0
 
@@ -56,7 +57,8 @@ class OldRelease:
 
     def has_agent(self) -> bool:
         """Return whether an agent of 0.9 may use this Kubernetes namespace's objects."""
-        has_agent = self._has_old_member() or any(self._has_client.values())
+        is_in_other_region = self._node is not None and self._node.regions.has_old_agents
+        has_agent = is_in_other_region or self._has_old_member() or any(self._has_client.values())
         self._had_agent |= has_agent
         return has_agent
 

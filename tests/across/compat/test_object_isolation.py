@@ -10,6 +10,7 @@ from tests.harness.cluster.mesh import clustered
 from tests.harness.cluster.serf import PORT
 from tests.harness.net.addresses import loopback_address
 from tests.harness.objects.agents import ObjectAgent
+from tests.harness.objects.sites import WAN_PORT
 from tests.harness.redis.servers import RedisServer
 from tests.harness.shared_cache.agents import with_tiers
 from tests.harness.wait import wait_until
@@ -154,3 +155,40 @@ def test_agents_that_share_only_redis_see_each_others_writes(release, shared):
         assert old.stop() == 0
         wait_until(writes_its_own_name, "the upgrade to end", interval_s=0.2)
         assert (new.value("once"), staging.value("once"), staging.value("later")) == (b"v", b"staging", None)
+
+
+@pytest.mark.parametrize("has_new_gateway", [False, True])
+def test_linked_regions_see_each_others_invalidations(release, has_new_gateway):
+    """The chart upgrades a region's gateways before its applications' agents."""
+    gateways = {"eu": loopback_address(), "us": loopback_address()}
+    with ExitStack() as stack:
+        servers = {region: stack.enter_context(RedisServer()) for region in gateways}
+
+        def start(build, agent_id, region, host):
+            seeds = [f"{gateways[region]}:{PORT}"]
+            config = clustered(agent_id, host, seeds, cluster={"preset": None}, api={"listen": f"{host}:15030"}, objects={})
+            config["agent"]["region"] = region
+            config["tiers"] = {"l2": {"nodes": [servers[region].address], "timeout": "5s"}}
+            if host == gateways[region]:
+                config["cluster"]["wan"] = {"bind": f"{host}:{WAN_PORT}", "seeds": [f"{each}:{WAN_PORT}" for each in gateways.values()]}
+            return with_tiers(stack.enter_context(Pod(build, config, environ={"POD_NAMESPACE": agent_id.partition(".")[2]})))
+
+        def writes_under(name):
+            servers["eu"].cli("DEL", f"pf:o:{name}:{{probe}}")
+            new.put("rows/probe", b"v")
+            return servers["eu"].cli("EXISTS", f"pf:o:{name}:{{probe}}")
+
+        start(CURRENT, "gateway-1.pilotfish", "eu", gateways["eu"])
+        gateway = start(CURRENT if has_new_gateway else release, "gateway-2.pilotfish", "us", gateways["us"])
+        old = start(release, "old.prod", "us", loopback_address())
+        new = start(CURRENT, "a.prod", "eu", loopback_address())
+        wait_until(lambda: writes_under("rows"), "the other region's release to be known", interval_s=0.2)
+        for first, second in ((new, old), (old, new)):
+            first.put("rows/mixed?ttl=1h", b"1")
+            second.delete("rows/mixed")
+            wait_for(first, "mixed", None)
+
+        assert old.stop() == 0
+        if not has_new_gateway:
+            assert gateway.stop() == 0
+        wait_until(lambda: writes_under("rows@prod"), "the upgrade to end", interval_s=0.2)
