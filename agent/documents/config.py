@@ -4,9 +4,11 @@ import re
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import force_setattr, replace
 
 from agent.core.units import Duration, Positive, Size
 from agent.documents.destinations.config import Destination
+from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
 LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")
@@ -89,6 +91,13 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """A write that grows a document beyond this size is refused."""
     webhooks: dict[str, DocumentWebhook] = {}
     """Receivers of changes, by name. The name identifies the stored progress."""
+
+    def __post_init__(self) -> None:
+        """What the agent records about users' chats stays in the regions of those chats."""
+        if chat_regions := self.policy("personas").regions:
+            unrestricted = [name for name in (MODEL_USAGE, REFUSED_MESSAGES) if not self.policy(name).regions]
+            restricted = {name: replace(self.policy(name), regions=chat_regions) for name in unrestricted}
+            force_setattr(self, "collections", self.collections | restricted)
 
     @property
     def servers(self) -> tuple[str, ...]:

@@ -17,7 +17,7 @@ import openai
 import pytest
 
 from agent.cli.main import main
-from pilotfish import InvalidRequest, PlanExceeded, Sidecar
+from pilotfish import InvalidRequest, PlanExceeded, Sidecar, SidecarError
 from tests.across.integration.typescript.conftest import application  # noqa: F401 - a fixture
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel, event
@@ -312,3 +312,18 @@ def test_the_ledger_equals_the_providers_totals_across_regions_and_a_kill(tmp_pa
             assert sidecar.persona("mira").history("user0/killed")[-1].metadata["usage"]["estimated"] is True
         provider.shutdown()
     assert {model for _, model in provider.totals} == {"small-2026", "spare-2026"} and stops.total() > 50
+
+
+def test_the_ledger_stays_in_the_regions_of_the_chats(tmp_path):
+    documents = {"collections": {"personas": {"regions": ["eu"]}}}
+    with DocumentRegions(tmp_path, "eu", "us", documents=documents) as regions:
+        eu, us = regions.client("eu"), regions.client("us")
+        with eu.persona("mira").turn("ann", "Hello") as turn:
+            turn.reply.write("Well met.")
+        wait_until(lambda: eu.usage("ann"), "the charge")
+        eu.documents.document("notes", "later").put({"text": "It follows the charge"})
+        wait_until(lambda: us.documents.document("notes", "later").get(), "replication")
+        for collection in ("model-usage", "refused-messages"):
+            with pytest.raises(SidecarError, match="restricted to eu"):
+                list(us.documents.scan(collection))
+        assert "model-usage" not in {document["collection"] for document in us.documents.export("ann").documents}
