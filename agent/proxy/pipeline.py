@@ -477,7 +477,7 @@ def _run_plugins(exchange: Exchange) -> None:
             exchange.head = decision.head
             _match_again(exchange, decision, given.service)
             given = _hook_input(exchange, state)
-        awaits = plugins.awaits or (plugins.sees_text and is_model_call(given.view()))
+        awaits = plugins.awaits or (plugins.sees_text and is_model_call(given))
         suspended = None if awaits else plugins.decide(decision, given, exchange.record)
         if awaits or suspended is not None:
             proceed = partial(_after_waiting, exchange, decision, given.service, exchange.listener_context.table)

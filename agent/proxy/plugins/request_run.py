@@ -223,7 +223,7 @@ class AwaitedHooks:
                 given = host.take_result(decision, entry, given, result, exchange.record)
                 if decision.answer is not None:
                     break
-            if decision.answer is None and host.sees_text and is_model_call(given.view()):
+            if decision.answer is None and host.sees_text and is_model_call(given):
                 self._entry = None  # those hooks have their own deadline
                 exchange.path.wheel.release(self._alarm)
                 await apply_text_hooks(host, decision, given.view(), self._body.read, exchange.connection.admitted_texts)

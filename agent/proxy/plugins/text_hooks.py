@@ -11,6 +11,7 @@ from agent.hooks.prompt_text import SYSTEM, USER, TooManyValues, read_texts, wit
 from agent.hooks.reply_text import ReplyTextFilter
 from agent.proxy.plugins.backlog import StepTimer
 from agent.proxy.plugins.changes import CheckedAnswer, Decision, RequestEdit
+from agent.proxy.plugins.hook_input import HookInput
 from agent.proxy.plugins.host import PluginHost, RequiredPluginFault
 from agent.proxy.plugins.record import LoadedPlugin
 
@@ -23,14 +24,23 @@ _CALLS: Final = (
     *(f"/**/{name}/*" for name in ("chat/completions", "responses", "interactions", "v1/messages")),
     *(f"/**/*:{method}" for method in ("generateContent", "streamGenerateContent", "countTokens")),
 )
-_SOCKETS: Final = ("/**/responses",)
+_SOCKETS: Final = (
+    *(f"/**/{name}" for name in ("responses", "v1/realtime/*", "openai/realtime", "v1/live/sessions/*", "*BidiGenerateContent*")),
+    *(f"/**/v1*/{name}/*" for name in ("chat/completions", "responses", "interactions")),  # a server may ignore the upgrade
+)
+"""These are narrower than `_CALLS`, because applications have WebSockets of their own with names such as `/realtime`."""
+_SOCKETS_WITH_MODEL: Final = (*_SOCKETS, "/**/realtime")
 
 
-def is_model_call(request: RequestView) -> bool:
+def is_model_call(given: HookInput) -> bool:
     """Return whether a server may take the request for a call of a model, or for one that reads a stored reply."""
+    request = given.view()
     if request.method == "OPTIONS" or request.is_tunnel:
         return False
-    paths = _SOCKETS if request.header("upgrade") and not request.has_body else _CALLS
+    paths: tuple[str, ...] = _CALLS
+    if given.head.upgrade:
+        sockets = _SOCKETS_WITH_MODEL if request.query("model") else _SOCKETS
+        paths = sockets + _CALLS if request.has_body else sockets
     return request.path_is_covered(paths) or request.may_move_to((), paths)
 
 
@@ -162,10 +172,10 @@ async def apply_text_hooks(
     """Add the result of the prompt's hooks, and the filters for the reply, to the decision on a model call."""
     screening = hooks_for(host.prompt_hooks, request)
     result: bytes | Refusal | None = None
-    if screening and request.has_body:
-        result = await screen_body(host, request, await read(BODY_BYTES_MAX), admitted)
-    elif screening and decision.head.upgrade:
+    if screening and decision.head.upgrade:
         result = Refusal("a plugin reads this model's prompts, and cannot read a WebSocket", 501)
+    elif screening and request.has_body:
+        result = await screen_body(host, request, await read(BODY_BYTES_MAX), admitted)
     if isinstance(result, Refusal):
         decision.take_answer(CheckedAnswer(result.status, [(b"Content-Type", b"application/json")], result.body(), result.message))
         return

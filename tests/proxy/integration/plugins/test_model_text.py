@@ -23,6 +23,28 @@ class Faulty(Plugin):
             raise SystemExit
         texts[0].text = None
 """
+SCOPED = """
+from agent.hooks import Plugin, Scope
+class Scoped(Plugin):
+    model_scope = Scope(services=("guarded",))
+    def {hook}(self, request, text):
+        return None
+"""
+WEBSOCKET = {"Connection": "upgrade", "Upgrade": "websocket"}
+MODEL_SOCKETS = [
+    "/v1/responses",
+    "/v1/responses/resp_1",
+    "/v1/realtime?model=m",
+    "/V1/%52ealtime/",
+    "/v1/realtime/translations",
+    "/v1/live/sessions",
+    "/v1/live/sessions/sess_1/attach",
+    "/openai/realtime?deployment=m",
+    "/realtime?model=m",
+    "//ws/google.ai.generativelanguage.v1beta.GenerativeService.BidiGenerateContent",
+    "/ws/google.ai.generativelanguage.v1alpha.GenerativeService.BidiGenerateContentConstrained",
+    "/ws/google.cloud.aiplatform.v1.LlmBidiService/BidiGenerateContent",
+]
 
 
 class Rig:
@@ -134,7 +156,42 @@ def test_other_spellings_are_moderated(rig):
     assert rig.client.post(CHAT, content=json.dumps({"messages": messages}).encode("utf-16")).status_code == 403
     assert rig.client.post(CHAT, content=json.dumps({"messages": messages}) + "x").status_code == 400
     assert rig.client.post(CHAT, content='{"messages":[' + "0," * 500_000 + "0]}").status_code == 413
-    assert rig.client.get("/v1/responses", headers={"Connection": "upgrade", "Upgrade": "websocket"}).status_code == 501
+
+
+@pytest.mark.parametrize("target", MODEL_SOCKETS)
+def test_a_model_socket_is_refused(rig, target):
+    reached = len(rig.model.requests)
+    url = str(rig.client.base_url).rstrip("/") + target  # Gemini's client doubles the first slash
+    refused = rig.client.get(url, headers=WEBSOCKET)
+    assert refused.status_code == 501
+    assert "cannot read a WebSocket" in refused.json()["error"]["message"]
+    assert rig.client.request("GET", url, headers=WEBSOCKET, content="{}").status_code == 501
+    assert len(rig.model.requests) == reached
+
+
+@pytest.mark.parametrize("target", ["/realtime", "/api/realtime?room=1", "/realtime/v1/websocket", "/v1/live", "/v1/messages"])
+def test_an_applications_own_socket_passes(rig, target):
+    rig.reply = response("OK")
+    assert rig.client.get(target, headers=WEBSOCKET).text == "OK"
+    assert rig.model.requests[-1].header("upgrade") == "websocket"
+
+
+@pytest.mark.parametrize("hook", ["on_prompt", "on_reply"])
+def test_either_hook_refuses_sockets_only_in_its_scope(tmp_path, hook):
+    (tmp_path / "scoped.py").write_text(SCOPED.format(hook=hook))
+    with Upstream(lambda _: response("OK")) as model:
+        services = {name: {"hosts": [name], "endpoints": [model.address]} for name in ("guarded", "other")}
+        config = {"services": services, "plugins": [{"name": "scoped", "path": "scoped.py"}]}
+        with AgentProcess(config, path=tmp_path / "pilotfish.yaml") as agent, httpx.Client(base_url=agent.url, trust_env=False) as client:
+            statuses = [client.get("/v1/realtime", headers=WEBSOCKET | {"Host": name}).status_code for name in services]
+    assert statuses == [501, 200]
+
+
+def test_an_offer_of_h2c_is_an_ordinary_call(rig):
+    """Java's HttpClient adds it to every request in cleartext."""
+    rig.reply = response(json.dumps({"output_text": "swordfish"}))
+    headers = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AAEAAEAAAAIAAAAB"}
+    assert rig.client.get("/v1/responses/resp_1", headers=headers).json() == {"output_text": "[redacted]"}
 
 
 def test_requests_with_nothing_to_change_keep_their_bytes(rig):
