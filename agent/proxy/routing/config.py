@@ -213,8 +213,8 @@ class RateLimit(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Bucket capacity. 0 means ``requests`` or ``tokens``."""
     key: str = ""
     """Use a separate bucket per ``header:NAME``, ``client`` or ``path``. If empty, all requests share one."""
-    keys_max: Positive = 10_000
-    """Maximum number of buckets. The least recently used is evicted, so allow one for each key that an agent sees within ``per``."""
+    keys_max: Positive = 1_000_000
+    """Maximum number of buckets that are not full. Beyond it, or when they run out of memory, the fullest are reset first."""
     shared: str = ""
     """A name for a ``tokens`` limit that holds across agents: all limits of that name share their buckets in the nearest Redis tier. While
     Redis is unreachable, each agent applies the limit alone."""

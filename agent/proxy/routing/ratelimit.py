@@ -1,10 +1,10 @@
 """Token-bucket rate limiting, with one shared bucket or one per key. Buckets refill lazily, without timers."""
 
-from collections import OrderedDict
 from typing import Final, NamedTuple
 
 from agent.core.http.head import RequestHead
 from agent.core.http.parse_cache import digest_if_long
+from agent.proxy.routing.buckets import Buckets
 from agent.proxy.routing.config import RateLimit
 from agent.proxy.routing.path_patterns import resolved_path
 
@@ -40,20 +40,17 @@ class Limiter:
         kind, _, name = config.key.partition(":")
         self._kind = kind
         self._header = name.lower().encode("latin-1")
-        self._keys_max = config.keys_max
-        self._buckets: OrderedDict[bytes, list[float]] = OrderedDict()
+        self.buckets = Buckets(self.rate, self.burst, config.keys_max)
         self._held: dict[bytes, int] = {}
         self.waiting: dict[bytes, list[object]] = {}
         """By key, the model calls that wait for held tokens, oldest first."""
 
     def inherit(self, old: Limiter) -> None:
         """Take over the buckets of a limit that a reload has changed. Used tokens stay used."""
-        self._buckets = old._buckets
+        self.buckets = old.buckets
+        self.buckets.reconfigure(self.rate, self.burst, self.config.keys_max)
         self._held = old._held
         self.waiting = old.waiting
-        for bucket in self._buckets.values():
-            debt = min(bucket[0], 0.0)
-            bucket[0] = max(bucket[0] + self.burst - old.burst, debt)
 
     def key_of(self, head: RequestHead, client: bytes) -> bytes:
         """Which bucket a request draws from. Requests without the header share one."""
@@ -68,38 +65,18 @@ class Limiter:
 
     def take(self, key: bytes, now: float) -> float:
         """Take a token and return 0.0, or return the seconds until one is available."""
-        buckets = self._buckets
-        bucket = buckets.get(key)
-        if bucket is None:
-            if len(buckets) >= self._keys_max:
-                buckets.popitem(last=False)
-            bucket = [self.burst, now]
-            buckets[key] = bucket
-        elif self._kind:
-            buckets.move_to_end(key)
-        tokens = bucket[0] + max(now - bucket[1], 0.0) * self.rate
-        if tokens > self.burst:
-            tokens = self.burst
-        bucket[1] = now
-        if tokens >= 1.0:
-            bucket[0] = tokens - 1.0
-            return 0.0
-        missing = 1.0 - tokens - self._held.get(key, 0)
-        if missing <= 0.0:  # the call may wait for the held tokens
-            bucket[0] = tokens - 1.0
-            return 0.0
-        bucket[0] = tokens
-        return missing / self.rate
+        bucket = self.buckets.refill(key, now)
+        if bucket.tokens < 1.0:
+            missing = 1.0 - bucket.tokens - self._held.get(key, 0)  # the call may wait for the held tokens
+            if missing > 0.0:
+                return missing / self.rate
+        bucket.tokens -= 1.0
+        return 0.0
 
     def charge(self, key: bytes, amount: int, now: float) -> None:
         """Take more tokens for an admitted request, or return some. The bucket may go into debt."""
-        bucket = self._buckets.get(key)
-        if bucket is None and amount > 0:  # evicted during a long call
-            self.take(key, now)
-            self.charge(key, amount - 1, now)
-        elif bucket is not None:
-            level = min(bucket[0] + max(now - bucket[1], 0.0) * self.rate, self.burst)
-            bucket[0], bucket[1] = min(level - amount, self.burst), now
+        bucket = self.buckets.refill(key, now)
+        bucket.tokens = min(bucket.tokens - amount, self.burst)
 
     def mark_held(self, key: bytes, change: int) -> None:
         """Record that more, or fewer, of the charged tokens are only held for output that may never come."""
@@ -109,8 +86,7 @@ class Limiter:
 
     def debt_s(self, key: bytes, now: float) -> float:
         """The seconds until a bucket in debt has a token again, 0 if it is not in debt, or `HELD`."""
-        self.charge(key, 0, now)
-        level = self.level(key)
+        level = self.buckets.refill(key, now).tokens
         if level >= 0.0:
             return 0.0
         without_holds = level + self._held.get(key, 0)
@@ -118,11 +94,7 @@ class Limiter:
 
     def level(self, key: bytes) -> float:
         """Tokens that the last `take` of this key left."""
-        bucket = self._buckets.get(key)
-        return bucket[0] if bucket is not None else self.burst
-
-    def __len__(self) -> int:
-        return len(self._buckets)
+        return self.buckets.level(key)
 
 
 def limiters_for(configs: tuple[RateLimit, ...], before: list[Limiter]) -> list[Limiter]:

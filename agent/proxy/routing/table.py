@@ -14,6 +14,7 @@ from agent.cache.http.config import CachePolicy
 from agent.core.http.errors import BadMessage
 from agent.core.http.head import RequestHead
 from agent.proxy.http.edits import HeaderEdits
+from agent.proxy.routing.buckets import Buckets
 from agent.proxy.routing.config import Fault, HeaderRules, RateLimit, Redirect, Rewrite, Route, RouteMirror, Service, Split, takes_requests
 from agent.proxy.routing.effective import EffectiveSettings, Scope
 from agent.proxy.routing.match import Matcher, host_of, plain_path
@@ -369,6 +370,11 @@ class RouteTable:
                 self.claim_local_names(routes)
             for target in routes.targets():
                 self._add_shaped(target)
+
+    def keyed_buckets(self) -> list[Buckets]:
+        """Return the tables of the rate limits that grow with traffic, each once."""
+        limiters = {limiter for routes in self.services.values() for target in routes.targets() for limiter in target.limits}
+        return [limiter.buckets for limiter in limiters if limiter.config.key]
 
     def claim_local_names(self, routes: ServiceRoutes) -> None:
         """A model service also has its hosts below `.localhost`, since Ollama on loopback refuses most other names."""

@@ -6,9 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agent.core.table_budget import tables_bytes
+from agent.proxy.routing.buckets import INITIAL_BYTES_MAX
 from agent.proxy.routing.cluster import RetryBudget, full_jitter_s
-from agent.proxy.routing.config import RateLimit
+from agent.proxy.routing.config import Match, RateLimit, Route, Service
 from agent.proxy.routing.ratelimit import Limiter
+from agent.proxy.routing.table import RouteTable
 from tests.proxy.unit.routing.support import head_of
 
 EIGHTHS = st.integers(0, 40)
@@ -40,11 +43,53 @@ def test_bucket_matches_the_exact_model(requests: int, per: float, burst: int, c
         assert limiter.level(key) == float(level)
 
 
-def test_buckets_are_bounded_by_lru() -> None:
-    limiter = Limiter(RateLimit(requests=1, per=3600.0, key="client", keys_max=2))
-    assert [limiter.take(key, 0.0) > 0 for key in (b"a", b"b", b"a")] == [False, False, True]
-    assert limiter.take(b"c", 0.0) == 0.0  # evicts b
-    assert (len(limiter), limiter.take(b"a", 0.0) > 0, limiter.take(b"b", 0.0)) == (2, True, 0.0)
+def admit_users(limiter: Limiter, count: int, interval_s: float = 0.0) -> None:
+    for user in range(count):
+        assert limiter.take(b"%036d" % user, user * interval_s) == 0.0
+
+
+def test_a_limited_client_stays_limited_among_100_000() -> None:
+    limiter = Limiter(RateLimit(requests=3, per=86_400.0, key="client"))
+    limiter.charge(b"ann", 3, 0.0)
+    admit_users(limiter, 100_000)
+    assert limiter.take(b"ann", 0.0) == pytest.approx(28_800.0)
+    assert limiter.buckets.used_bytes <= INITIAL_BYTES_MAX
+
+
+def test_no_bucket_is_reset_while_there_is_room() -> None:
+    limiter = Limiter(RateLimit(requests=1, per=86_400.0, key="client"))
+    limiter.buckets.resize(tables_bytes(256 * 2**20))
+    admit_users(limiter, 100_000)
+    assert all(limiter.take(b"%036d" % user, 0.0) > 0.0 for user in range(100_000))
+
+
+def test_full_buckets_take_no_room() -> None:
+    limiter = Limiter(RateLimit(requests=1, per=1.0, key="client"))
+    admit_users(limiter, 10_000, interval_s=0.01)
+    assert 100 <= len(limiter.buckets) <= 300
+
+
+def test_keys_max_resets_the_fullest_bucket() -> None:
+    limiter = Limiter(RateLimit(requests=3, per=3600.0, key="client", keys_max=2))
+    for key, tokens in [(b"a", 3), (b"b", 1), (b"c", 2)]:
+        limiter.charge(key, tokens, 0.0)
+    assert [limiter.level(key) for key in (b"a", b"b", b"c")] == [0.0, 3.0, 1.0]
+
+
+def test_a_smaller_budget_spares_limited_clients() -> None:
+    limiter = Limiter(RateLimit(requests=3, per=3600.0, key="client"))
+    limiter.charge(b"ann", 3, 0.0)
+    admit_users(limiter, 1000)
+    limiter.buckets.resize(10_000)
+    assert 9_000 < limiter.buckets.used_bytes <= 10_000
+    assert limiter.level(b"ann") == 0.0
+
+
+def test_a_route_table_lists_each_keyed_limit_once() -> None:
+    keyed = RateLimit(requests=1, key="client")
+    route = Route(match=Match(prefix="/a"), rate_limits=(keyed,))
+    table = RouteTable({"api": Service(rate_limits=(keyed, RateLimit(requests=1)), routes=(route,))})
+    assert len(table.keyed_buckets()) == 2
 
 
 def test_bucket_key_sources() -> None:
