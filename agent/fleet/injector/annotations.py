@@ -14,6 +14,7 @@ from agent.core.units import with_numbers
 from agent.fleet.identity.callers import why_unmatchable
 from agent.fleet.injector.config import InjectorConfig, SidecarConfig
 from agent.fleet.injector.constants import AGENT_CONFIG, ENFORCE, INJECT, INJECTED, OWN_PORTS, PREFIX, REDIRECT_RULES, SERVICE_ANNOTATIONS
+from agent.fleet.kubernetes.quantities import amount
 from agent.fleet.ports import port_range
 from agent.proxy.routing.overrides import parse_overrides
 
@@ -24,6 +25,8 @@ _OFF: Final = frozenset({"false", "disabled", "no", "off"})
 _ON: Final = frozenset({"true", "enabled", "yes", "on"})
 CACHE_SIZE_MIN: Final = 8 * 1024 * 1024
 """The default of `cache.object_bytes_max`."""
+_MEMORY_LIMIT_MIN: Final = 1024 * 1024
+"""Less is a mistake in the unit: ``128`` means bytes, and ``128m`` thousandths of a byte."""
 
 
 class BadPod(Exception):
@@ -143,7 +146,16 @@ def _value_problems(sidecar: SidecarConfig) -> list[tuple[str, str]]:
         errors.append(("inbound_port", f"found {sidecar.inbound_port}, which the agent itself uses"))
     if sidecar.cache_size is not None and sidecar.cache_size < CACHE_SIZE_MIN:
         errors.append(("cache_size", f"found {sidecar.cache_size}, expected at least 8MiB"))
+    if problem := memory_limit_problem(sidecar.memory_limit):
+        errors.append(("memory_limit", problem))
     return errors
+
+
+def memory_limit_problem(quantity: str) -> str:
+    """Why no container can start with this limit, or an empty string."""
+    if 0 < (amount(quantity) or 0) < _MEMORY_LIMIT_MIN:
+        return f"found {quantity!r}, which is less than 1Mi; expected a unit, as in 256Mi"
+    return ""
 
 
 def _conflicts(sidecar: SidecarConfig) -> list[tuple[str, str]]:

@@ -18,7 +18,7 @@ from agent.core.host_port import port_of
 from agent.core.identity.config import PodCallers
 from agent.core.pod_environment import CALLERS_VARIABLE
 from agent.fleet.injector import constants, containers, record
-from agent.fleet.injector.annotations import BadPod, Unprotected, is_wanted
+from agent.fleet.injector.annotations import BadPod, Unprotected, is_wanted, memory_limit_problem
 from agent.fleet.injector.application import GRACE_S, declared_probes, rewrite_all_probes, rewrite_probes, set_proxy_env, stop_later
 from agent.fleet.injector.config import METRICS_TARGET, InjectorConfig, SidecarConfig
 from agent.fleet.injector.other_meshes import other_mesh_problem
@@ -191,6 +191,8 @@ def _inject(
         raise BadPod(f"annotation {constants.PREFIX}data-volume: found {requested.data_volume!r}, expected one of the pod's volumes")
     native = kubernetes_minor(config) >= NATIVE_SINCE if requested.sidecar == "auto" else requested.sidecar == "native"
     sidecar, resource_warnings = fit(_with_implied(requested, declared, base_config, ports), spec, limits)
+    if problem := memory_limit_problem(sidecar.memory_limit):  # a request becomes the limit in a Guaranteed pod
+        raise BadPod(f"annotation {constants.PREFIX}memory-request: {problem}")
     warnings += resource_warnings
     warnings += override_warnings(declared, requested, sidecar)
     warnings += unprotected_port_warnings(spec, sidecar)

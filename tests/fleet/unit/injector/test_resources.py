@@ -53,6 +53,11 @@ def test_memory_limit_is_kept_and_shrinks_the_cache():
     assert result.warnings == ("pilotfish: the cache is reduced to 12MiB to fit the memory limit of 82Mi",)
 
 
+def test_memory_limit_may_be_in_bytes():
+    spec = injected(pod({"memory-limit": "268435456"}))
+    assert agent_of(spec)["resources"]["limits"]["memory"] == "268435456"
+
+
 def test_overruled_annotation_gets_a_warning():
     result = inject(pod({"cpu-request": "2", "cpu-limit": "500m"}), InjectorConfig())
     assert result.warnings == ("pilotfish: cpu-request is 500m, not 2: a request cannot exceed its limit",)
