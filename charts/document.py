@@ -109,6 +109,10 @@ def copy_constraints(schema: dict[str, Any]) -> None:
     shared: dict[str, Any] = {}
     for item in (injector["agentConfig"], coordinator["config"], schema["properties"]["platform"]["properties"]["config"]):
         item.update(known_keys(definitions["Settings"], definitions, shared))
+    database = schema["properties"]["database"]["properties"]["config"]
+    without_passwords = {name: database["properties"][name] for name in ("password", "shards")}
+    database.update(known_keys(definitions["DatabaseConfig"], definitions, shared))
+    database["properties"].update(without_passwords)
     schema["$defs"] = shared
 
 

@@ -23,6 +23,10 @@
   "consensus" (include "pilotfish.consensusClient" (list . $p.config) | fromJson)
   "documents" $documents
 }}
+{{- /* Completions and embeddings call their models through the agent's own proxy. */}}
+{{- if or ($p.config).completions (($p.config).chat).embeddings }}
+{{- $_ := set $config.listen "egress" "127.0.0.1:15001" }}
+{{- end }}
 {{- $_ := set $config.cluster "join_before_ready" true }}
 {{- /* kube-proxy and ingress controllers send connections to a pod for a moment after its termination has begun. */}}
 {{- $_ := set $config "drain" (dict "delay" "5s") }}

@@ -505,6 +505,32 @@ def test_the_tutorials_values_give_data_pods_a_store(config: dict[str, Any]) -> 
     assert yaml.safe_load(text)["documents"]["data"] == "/var/lib/pilotfish/documents"
 
 
+def test_the_manuals_completions_values_load_in_data_pods() -> None:
+    page = (CHART.parents[1] / "docs/getting-started/production.md").read_text()
+    example = page.partition("## Completions and moderation")[2].partition("```yaml")[2].partition("```")[0]
+    platform = SETS["production"]["platform"] | yaml.safe_load(example)["platform"]
+    settings = parse(production("ConfigMap", "data", platform=platform)["data"]["data.yaml"], POD_VARIABLES)
+    assert settings.completions.upstream == "http://llm/v1"
+    assert settings.listen.egress == "127.0.0.1:15001"
+
+
+def test_data_pods_open_their_proxy_only_for_model_calls() -> None:
+    def egress(config: dict[str, Any]) -> Any:
+        platform = SETS["production"]["platform"] | {"config": config}
+        return parse(production("ConfigMap", "data", platform=platform)["data"]["data.yaml"], POD_VARIABLES).listen.egress
+
+    services = {"llm": {"hosts": ["llm"], "endpoints": ["llm.games.svc:80"]}}
+    assert egress({}) is None
+    assert egress({"services": services, "chat": {"embeddings": {"upstream": "http://llm/v1", "model": "small"}}}) == "127.0.0.1:15001"
+
+
+def test_removed_sql_router_setting_is_refused() -> None:
+    database = SETS["production"]["database"]
+    config = database["config"] | {"rebalance": {"tolerance": 0.1}}
+    with pytest.raises(helm().HelmError, match="'tolerance' not allowed"):
+        rendered(SETS["production"] | {"database": database | {"config": config}})
+
+
 def test_coordinator_reads_its_webhook_secret_from_a_mounted_secret() -> None:
     objects = rendered({"coordinator": {"enabled": True, "scaling": {"webhookSecret": "signing"}}})
     named = {one["kind"]: one for one in objects if one["metadata"]["name"] == "pilotfish-coordinator"}
