@@ -233,6 +233,7 @@ class Agent(AgentContext):
         path.install(table, clusters, self.shard_uses(clusters))
         inbound = {"application": _catch_all(application)} if application is not None else {}
         ingress = self._ingress = RouteTable(inbound, self._ingress)
+        self.memory.tables["rate limits"] = table.keyed_buckets() + ingress.keyed_buckets()
         for listener_context in self.listener_contexts:
             listener_context.table = ingress if listener_context.kind == INGRESS else table
         self.sources = {name: source for name, source in self.sources.items() if name in clusters}
