@@ -126,6 +126,7 @@ async function* watch<T>(session: CausalSession, collection: string, query: Quer
       yield { collection, id: "", value: null, conflicts: [], consistency, degraded, cursor: after, reset: true };
       return yield* watch<T>(session, collection, query, { ...options, after: "" });
     }
+    session.transport.recentReads.record(collection, page.documents, Date.now());
     for (const { id, value } of page.documents) {
       if (value === null) delivered.delete(id);
       else delivered.add(id);
@@ -275,8 +276,8 @@ export class Documents {
 /** Each write is applied once, even across retries. */
 export class Document<T extends object = Fields> {
   readonly #path: string;
-  /** The agent's time of the last read, if that found the document. */
-  #lastRead: string | undefined;
+  /** The time of the last read, if that found the document: the agent's for a `get`, or the Unix time of a watch's snapshot. */
+  #lastRead: string | number | undefined;
 
   constructor(
     private readonly session: CausalSession,
@@ -316,8 +317,12 @@ export class Document<T extends object = Fields> {
   }
 
   /** The current state, if the document was ever written, then its changes. */
-  watch(options: WatchOptions = {}) {
-    return watch<T>(this.session, this.collection, { ...this.level, id: this.id }, options);
+  async *watch(options: WatchOptions = {}): AsyncGenerator<DocumentChange<T>, void> {
+    for await (const change of watch<T>(this.session, this.collection, { ...this.level, id: this.id }, options)) {
+      // Later writes build on this state, not on that of the `get`.
+      if (this.#lastRead !== undefined) this.#lastRead = change.value === null ? undefined : Date.now() / 1000;
+      yield change;
+    }
   }
 
   async #write(method: Call["method"], json: unknown, options: WriteOptions): Promise<Receipt> {

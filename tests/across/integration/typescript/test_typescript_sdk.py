@@ -137,6 +137,28 @@ def test_a_stale_copy_that_another_handle_saves_is_refused(application, agent):
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
 
 
+def test_a_watch_counts_as_a_read_for_late_writes(application, agent):
+    code = """
+        const sidecar = new Sidecar({ timeout_s: 60 }), inn = () => sidecar.documents.document("inns", "swan");
+        const watched = async (document) => { for await (const { value } of document.watch()) return value; };
+        await inn().put({ sign: "Swan" });
+        await inn().patch({ guest: "Elm Street" }, { subject: "una" });
+        const stale = await watched(inn());
+        await sidecar.documents.erase("una", { wait_s: 60 });
+        await assert.rejects(inn().put(stale), { code: "user_erased" });
+
+        const kept = inn();
+        await kept.get();
+        await inn().delete();
+        await inn().put({ sign: "New Swan" });
+        await assert.rejects(kept.patch({ open: true }), { code: "deleted" });
+        await kept.put({ ...(await watched(kept)), open: true });
+        assert.deepEqual((await inn().get()).value, { sign: "New Swan", open: true });
+        await sidecar.close();
+    """
+    node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])
+
+
 def test_scans_and_queries_yield_a_changed_document_once(application):
     code = """
         const { UserClient } = await import("pilotfish-sdk/browser");

@@ -95,7 +95,7 @@ def test_a_stale_copy_of_a_shared_document_does_not_restore_erased_values(sideca
 
 
 @pytest.mark.parametrize("method", ["put", "patch"])
-@pytest.mark.parametrize("read", ["get", "scan"])
+@pytest.mark.parametrize("read", ["get", "scan", "watch"])
 def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar, read, method):
     user, collection = f"uma-{read}-{method}", f"guests-{read}-{method}"
 
@@ -104,7 +104,7 @@ def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar
 
     inn().put({"sign": "Boar"})
     inn().patch({"guest": "Elm Street"}, subject=user)
-    (stale,) = [inn().get()] if read == "get" else sidecar.documents.scan(collection)
+    stale = inn().get() if read == "get" else next(iter(getattr(sidecar.documents, read)(collection)))
     erase(sidecar, user)
     for options in ({}, {"subject": "kim"}):
         with refused():
@@ -113,6 +113,35 @@ def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar
     sidecar.documents.readmit(user)
     inn().patch({"guest": "Oak Street"}, subject=user)
     assert inn().get().value == {"sign": "Boar", "open": True, "guest": "Oak Street"}
+
+
+@pytest.mark.parametrize("handle", ["kept", "fresh"])
+def test_a_state_that_a_watch_delivers_after_an_erasure_can_be_saved(sidecar, handle):
+    user = f"una-{handle}"
+    guild = sidecar.documents.document("watched-guilds", handle)
+    guild.update(Update().add("members", user), subject=user)
+    guild.update(Update().add("members", "kim"), subject="kim")
+    guild.get()
+    erase(sidecar, user)
+    current = next(iter(guild.watch()))
+    writer = guild if handle == "kept" else sidecar.documents.document("watched-guilds", handle)
+    writer.put(current.value | {"open": True})
+    assert guild.get().value == {"members": ["kim"], "open": True}
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_a_handle_writes_again_once_its_watch_has_passed_a_deletion(sidecar, is_recreated):
+    door, other = (sidecar.documents.document("watched-doors", f"door-{is_recreated}") for _ in range(2))
+    door.put({"open": False})
+    door.get()
+    other.delete()
+    if is_recreated:
+        other.put({"open": False})
+    with pytest.raises(Conflict, match="deleted"):
+        door.put({"open": True})
+    next(iter(door.watch()))
+    door.put({"open": True})
+    assert other.get().value == {"open": True}
 
 
 @pytest.mark.slow
