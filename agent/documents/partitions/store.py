@@ -271,8 +271,11 @@ class PartitionedStore(Store):
         # A change must name the other owners' commits as causes, on whichever server. A batch without needs is there to read them all.
         has_other_owners = len(self.owned) < PARTITIONS
         needs_every_server = bool(waiting) or not (needs and has_lease) or (fresh and has_other_owners)
-        # Changes may wait for other owners through many batches. So a batch without needs loads only those that turn out to be ready.
-        expected = _first_changes(waiting, Partition.expected_changes) if needs or not has_other_owners else []
+        # Loading the waiting changes' documents with the positions saves a round trip. But changes may wait through many batches,
+        # for other owners or behind a backlog. A batch then loads only those that turn out to be ready.
+        has_backlog = sum(len(partition.inbox) for partition in waiting) > APPLY_BATCH
+        loads_early = (needs or not has_other_owners) and not has_backlog
+        expected = _first_changes(waiting, Partition.expected_changes) if loads_early else []
         self._fetch([*needs, *map(_need_of, expected)], positions=self.database.shared, of_every_server=needs_every_server)
         if len(self.servers) == 1:  # the whole batch then commits at once
             for partition in self.dirty:

@@ -7,7 +7,7 @@ import pytest
 
 from agent.documents.keys import DocumentKey
 from agent.documents.partitions.leases import Candidate
-from agent.documents.partitions.store import POLL_MAX_S
+from agent.documents.partitions.store import APPLY_BATCH, POLL_MAX_S
 from pilotfish import Update
 from tests.documents.sim.world import World
 
@@ -60,6 +60,27 @@ def test_its_document_is_loaded_once_when_the_cause_has_arrived(world, monkeypat
     assert not waiting.replica(key).inbox
     assert loaded == [key.id]
     assert waiting.read(key) == {"n": 2}
+
+
+def test_a_request_does_not_load_the_documents_of_a_backlog_that_cannot_be_applied(world, monkeypatch):
+    waiting, _ = owners_of_effect_and_cause(world)
+    key = key_of(waiting)
+    write_effect_of_a_late_cause(world)
+    for _ in range(APPLY_BATCH):
+        world.nodes["eu/1"].write(key, Update().increment("visits", 1))
+    world.run(1)
+    loaded = []
+    read_batch = waiting.database.read_batch
+
+    def note(lookup):
+        loaded.extend(document[2] for document in lookup.documents)
+        return read_batch(lookup)
+
+    monkeypatch.setattr(waiting.database, "read_batch", note)
+    waiting.write(DocumentKey("drafts", f"{key.id}/draft"), Update().set("n", 1))
+    assert loaded == [f"{key.id}/draft"]
+    world.heal()
+    assert waiting.read(key) == {"n": 2, "visits": APPLY_BATCH}
 
 
 def test_only_a_replica_with_readers_polls_between_its_heartbeats(world):

@@ -26,6 +26,9 @@ class Inbox:
     def __bool__(self) -> bool:
         return bool(self._queues)
 
+    def __len__(self) -> int:
+        return sum(map(len, self._queues.values()))
+
     @property
     def start(self) -> int:
         """The log position of the oldest change, or 0."""
