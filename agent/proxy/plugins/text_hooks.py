@@ -126,12 +126,14 @@ async def _decoded[Result](work: Callable[[bytes], Result], body: bytes) -> Resu
     return await asyncio.to_thread(work, body) if len(body) > INLINE_BYTES_MAX else work(body)
 
 
-async def _leave_out_refused_lines(host: PluginHost, request: RequestView, recalled: PromptText) -> None:
-    """Each line of the recalled text is one quote. The text stays refused unless the plugins blame some of them."""
-    lines = [PromptText(line, USER) for line in recalled.text.splitlines(keepends=True)]
-    if await screen(host, request, lines) is None and any(line.refusal is not None for line in lines):
-        recalled.text = "".join(line.text for line in lines if line.refusal is None)
-        recalled.refusal = None
+async def _leave_out_refused_lines(host: PluginHost, request: RequestView, stored: PromptText) -> None:
+    """Keep the lines that pass, alone and then together. In recalled text, each line is one quote."""
+    lines = [PromptText(line, stored.role) for line in stored.text.splitlines(keepends=True)]
+    if len(lines) < 2 or await screen(host, request, lines) is not None:
+        return
+    rest = PromptText("".join(line.text for line in lines if line.refusal is None), stored.role)
+    if rest.text.strip() and await screen(host, request, [rest]) is None:
+        stored.text, stored.refusal = rest.text, rest.refusal
 
 
 async def screen_body(host: PluginHost, request: RequestView, body: bytes, admitted: Sequence[str] | None) -> bytes | Refusal:
@@ -156,10 +158,10 @@ async def screen_body(host: PluginHost, request: RequestView, body: bytes, admit
         return refusal
     changes: dict[tuple[str, str], str] = {}
     for original, screened, ending in zip(originals, texts, endings, strict=True):
-        if screened.refusal is not None and ending:
-            await _leave_out_refused_lines(host, request, screened)
         if screened.refusal is not None and (admitted is None or original.role == SYSTEM):
             return screened.refusal
+        if screened.refusal is not None and original.role == USER:
+            await _leave_out_refused_lines(host, request, screened)
         text = screened.text + ending if screened.refusal is None else ending or WITHHELD
         if text != original.text:
             changes[original.role, original.text] = text

@@ -216,6 +216,8 @@ export class ReplyWriter {
   prompt: Schemas["Prompt"] | null | undefined;
   readonly #sender: Sender;
   readonly #openedWith: Outcome["metadata"];
+  /** A continued reply has this much already, and has been charged for it. */
+  readonly #earlierBytes: number;
   #isReasoning = false;
   /** The first half of a surrogate pair in the reasoning, which waits for the second. */
   #halfPair = "";
@@ -225,6 +227,7 @@ export class ReplyWriter {
     this.alternative = started.alternative ?? started.id;
     this.#openedWith = started.metadata;
     this.#sender = new Sender(started, requests, new WeakRef(this), idle_timeout_s);
+    this.#earlierBytes = this.#writtenBytes();
   }
 
   get status(): ReplyStatus {
@@ -293,12 +296,16 @@ export class ReplyWriter {
     return this.#sender.end("interrupted", this.#withRecord(outcome));
   }
 
+  #writtenBytes(): number {
+    return new TextEncoder().encode(this.text + this.parts.map((part) => part.text ?? "").join("")).length;
+  }
+
   #withRecord(outcome: Outcome): Outcome {
-    const { prompt, reported, text, parts } = this;
+    const { prompt, reported } = this;
     if (!prompt && !reported) return outcome;
     const metadata: Record<string, unknown> = { ...(outcome.metadata ?? this.#openedWith), ...reported };
     if (!prompt) return { ...outcome, metadata };
-    const { length } = new TextEncoder().encode(text + parts.map((part) => part.text ?? "").join(""));
+    const length = this.#writtenBytes() - this.#earlierBytes;
     if (length) metadata.usage ??= { prompt_tokens: prompt.tokens, completion_tokens: Math.floor(length / BYTES_PER_TOKEN), estimated: true };
     if (Object.keys(prompt.told).length) metadata.told = prompt.told;
     return { ...outcome, metadata };

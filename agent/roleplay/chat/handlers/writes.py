@@ -13,23 +13,16 @@ from agent.roleplay.chat.conversations import branches, deleted_branches, delete
 from agent.roleplay.chat.conversations import conversation_model as conversation
 from agent.roleplay.chat.conversations.conversation_model import MESSAGES
 from agent.roleplay.chat.personas import model
+from agent.roleplay.chat.personas.authorship import is_users_own
 from agent.roleplay.chat.replies.live import ReplyKey
 
 Guard = Callable[[Replica], None]
 
 
 def own_writer(message: model.NewMessage | model.ImportedMessage, persona: str, user: str | None) -> str:
-    """The user who has written a new message, or an empty string if it is a character's.
-
-    Without a role in its payload, a message is its user's unless the persona is its author, or it answers another. With `author_name`,
-    the author is an ID, and so must be the user's.
-    """
-    if message.payload is not None and "role" in message.payload:
-        is_own = message.payload["role"] == "user"
-    else:
-        is_by_another = user is not None and (message.reply_to is not None or message.author_name is not None)
-        is_own = message.author == user or not (is_by_another or message.author.casefold() == persona.casefold())
-    return (user or message.author) if is_own and message.alternative_to is None else ""
+    """The user who has written a new message, or an empty string if it is a character's or an alternative."""
+    is_own = message.alternative_to is None and is_users_own(message, persona, user)
+    return (user or message.author) if is_own else ""
 
 
 class MessageAddition:

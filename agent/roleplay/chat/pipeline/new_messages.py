@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from agent.documents.interface.routes import Forward, Reply
 from agent.roleplay.chat.conversations.lines import USER
+from agent.roleplay.chat.personas.authorship import is_users_own
 from agent.roleplay.chat.personas.model import ImportedMessage, MessageEdit, MessageImport, NewMemory, NewMessage
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
@@ -23,11 +24,6 @@ _EDIT: Final = Decoder(MessageEdit)
 _MEMORY: Final = Decoder(NewMemory)
 
 
-def _is_users(message: NewMessage | ImportedMessage, user: str | None, persona: str) -> bool:
-    is_own = message.author == (user or message.author) and message.author != persona
-    return is_own and (message.payload or {}).get("role", USER) == USER
-
-
 class NewMessages:
     """Each public method is a `Front` of the store's routes."""
 
@@ -35,16 +31,18 @@ class NewMessages:
         self._moderation = moderation
         self._routes = routes
 
-    async def _checked[Message: (NewMessage, ImportedMessage)](self, message: Message) -> Message:
-        content, payload = await self._moderation.rewritten(message.author, [message.content, message.payload])
+    async def _checked[Message: (NewMessage, ImportedMessage)](self, message: Message, persona: str, user: str | None) -> Message:
+        if not is_users_own(message, persona, user):
+            return message
+        content, payload = await self._moderation.rewritten(user or message.author, [message.content, message.payload])
         return replace(message, content=content, payload=payload)
 
     async def add(self, call: Call, forward: Forward) -> Reply:
-        if self._moderation.is_active:
-            message = call.read_body(_MESSAGE)
-            if _is_users(message, message.user, persona_name(call)):
-                return await forward(encode(await self._checked(message)), {})
-        return await forward(call.body, {})
+        if not self._moderation.is_active:
+            return await forward(call.body, {})
+        message = call.read_body(_MESSAGE)
+        checked = await self._checked(message, persona_name(call), message.user)
+        return await forward(call.body if checked == message else encode(checked), {})
 
     async def edit(self, call: Call, forward: Forward) -> Reply:
         """Only the stored message tells whose text an edit replaces."""
@@ -72,7 +70,5 @@ class NewMessages:
         if not self._moderation.is_active:
             return await forward(call.body, {})
         batch, persona, since = call.read_body(_IMPORT), persona_name(call), time.time() - NEW_S
-        messages = [
-            await self._checked(one) if one.time >= since and _is_users(one, batch.user, persona) else one for one in batch.messages
-        ]
+        messages = [await self._checked(one, persona, one.user or batch.user) if one.time >= since else one for one in batch.messages]
         return await forward(call.body if messages == batch.messages else encode(replace(batch, messages=messages)), {})

@@ -78,7 +78,8 @@ class PromptRoutes:
         if not call.plan.flag("prompt"):
             return await forward(call.body, {})
         turn = await self._admit(call, turn_for_context(call))
-        query = replace(call.read_body(_QUERY), bytes=turn.request.bytes, speaker=turn.request.speaker)
+        screened = turn.request
+        query = replace(call.read_body(_QUERY), query=screened.question or "", bytes=screened.bytes, speaker=screened.speaker)
         reply = await forward(_for_owner(query), _parameters(turn))
         context = _decode_context(reply.body)
         context = self._assemble(turn, context, _text_of_question(turn, context))

@@ -123,13 +123,34 @@ def test_a_session_puts_a_masked_question_into_the_prompt_once(rig, ask, is_stor
     assert asyncio.run(prompt()).input == [ask("I am [email]")]
 
 
-def test_a_refused_quote_costs_the_prompt_no_other(rig):
+def test_a_message_under_a_display_name_is_moderated(rig):
+    chat = f"{rig.user}/inn"
+    with pytest.raises(SidecarError, match="flagged"):
+        rig.mira.add_message(chat, "Ann", FLAGGED, user=rig.user)
+    question = rig.mira.add_message(chat, "Ann", "I am ann@example.com", user=rig.user)
+    rig.mira.add_message(chat, "Innkeeper", "That is forbidden.", reply_to=question, user=rig.user)
+    assert rig.stored() == [["I am [email]", "That is forbidden."]]
+
+
+QUESTION = "What is my sister called?"
+PICTURE = {"type": "image_url", "image_url": {"url": "https://files.example/cat.png"}}
+TOOL_CALL = {"id": "1", "type": "function", "function": {"name": "roll", "arguments": "{}"}}
+ENDINGS = {
+    "text": [user(QUESTION)],
+    "picture": [user([{"type": "text", "text": QUESTION}, PICTURE])],
+    "tool": [user(QUESTION), persona(None) | {"tool_calls": [TOOL_CALL]}, {"role": "tool", "tool_call_id": "1", "content": "17"}],
+}
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_refused_quote_costs_the_prompt_nothing_else(rig, ending):
     rig.mira.remember("Is allergic to nuts", user=rig.user, importance=1)
     texts = ["My sister is called Liv", "My sister knows the forbidden recipe"]
     old = [{"id": str(place), "author": rig.user, "time": 1e9 + place, "content": text} for place, text in enumerate(texts)]
     rig.mira.import_messages(f"{rig.user}/old", old, user=rig.user)
-    assert rig.send(user("What is my sister called?")).status_code == 200
-    assert [word in rig.prompts[-1] for word in ("nuts", "Liv", "</recalled>", "forbidden")] == [True, True, True, False]
+    assert rig.send(*ENDINGS[ending]).status_code == 200
+    assert all(text in rig.prompts[-1] for text in ("nuts", "Liv", "</recalled>", QUESTION))
+    assert "forbidden" not in rig.prompts[-1]
 
 
 @pytest.mark.slow

@@ -253,6 +253,18 @@ test("without storage, only the files that do not fit are left out", async () =>
   assert.deepEqual(errors.map((error) => String(error).includes("storeFile")), [true, true]);
 });
 
+test("a continued reply's estimate counts only its new text", async () => {
+  const first = await persona.streamMessage("una/continued", "sage", { user: "una" });
+  first.write("word".repeat(100));
+  await first.finish();
+  const second = await persona.continueMessage("una/continued", first.id);
+  second.prompt = (await persona.context("una", "Go on")).prompt;
+  second.write("more".repeat(5));
+  await second.finish();
+  const { usage } = (await persona.message("una/continued", first.id))!.metadata as { usage: { completion_tokens: number } };
+  assert.equal(usage.completion_tokens, 5);
+});
+
 test("a turn fetches only its changes, and older pages stay", async (context) => {
   const old = Array.from({ length: 6 }, (_, n) => ({ id: `m${n}`, author: n % 2 ? "sage" : "una", content: `${n}`, time: n }));
   await persona.importMessages("una/long", old, { user: "una" });
