@@ -55,8 +55,9 @@ def check_workloads(release: Release) -> Iterator[ClusterFinding]:
         else:
             ready, wanted = status.get("readyReplicas", 0), workload["spec"]["replicas"]
         namespace, _, name = subject.partition("/")
-        if wanted == 0 and subject == release.subject:
-            yield error("control-plane", subject, "is scaled to zero", f"Run `kubectl -n {namespace} scale {name} --replicas=2`.")
+        if wanted == 0 and workload["kind"] != "DaemonSet":
+            do = f"Run `kubectl -n {namespace} scale {name} --replicas=N`, with the number in your Helm values."
+            yield error("control-plane", subject, "is scaled to zero", do)
         elif ready < wanted:
             has_lost_quorum = workload["kind"] == "StatefulSet" and ready <= wanted // 2
             do = f"See `kubectl -n {namespace} describe {name}` and `kubectl -n {namespace} logs {name}`."

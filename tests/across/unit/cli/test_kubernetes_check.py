@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from agent.cli.kubernetes_check import other_meshes
-from agent.cli.kubernetes_check.control_plane import check_authority, check_serving_certificates
+from agent.cli.kubernetes_check.control_plane import check_authority, check_serving_certificates, check_workloads
 from agent.cli.kubernetes_check.discovery import build_catalog, check_routes, check_service_annotations
 from agent.cli.kubernetes_check.objects import Pods
 from agent.cli.kubernetes_check.pods import check_namespaces, check_opt_outs, check_pods, check_services, follow_caller_lists
@@ -84,6 +84,18 @@ def test_pod_that_has_opted_out_of_its_namespaces_mtls_is_named_once(name, value
     assert not list(check_opt_outs(Pods([pod()]), {"shop"}, ()))
     assert not list(check_opt_outs(pods, {"shop"}, {found.object}))
     assert not list(check_services([service()], pods, {"shop"}, {found.object}))
+
+
+@pytest.mark.parametrize("name", ["coordinator", "data"])
+def test_control_plane_workload_scaled_to_zero_is_an_error(name):
+    def workload(kind, name, replicas):
+        metadata = {"name": name, "namespace": "pilotfish"}
+        return {"kind": kind, "metadata": metadata, "spec": {"replicas": replicas}, "status": {"readyReplicas": replicas}}
+
+    workloads = [workload("Deployment", "injector", 2), workload("StatefulSet", name, 0)]
+    (found,) = check_workloads(dataclasses.replace(RELEASE, webhook={"metadata": {}}, workloads=workloads))
+    assert (found.object, found.grave) == (f"pilotfish/statefulset/{name}", True)
+    assert found.what.endswith("is scaled to zero")
 
 
 def test_only_a_namespace_with_mtls_must_serve_it():
