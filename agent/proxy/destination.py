@@ -274,7 +274,8 @@ class Destination:
 
 
 def take_limits(limits: list[Limiter], head: RequestHead, client: bytes, now: float, record: RequestRecord | None) -> Failure | None:
-    """Count a request against rate limits, and return the refusal of the first that is exceeded."""
+    """Count a request against all rate limits or none, and return the refusal of the first that is exceeded."""
+    taken: list[tuple[Limiter, bytes]] = []
     for limiter in limits:
         if limiter.counts_tokens and not may_use_tokens(head):
             continue
@@ -283,5 +284,8 @@ def take_limits(limits: list[Limiter], head: RequestHead, client: bytes, now: fl
         if record is not None:
             record.note("rate limit", limiter.text, wait_s <= 0.0, limiter.level(key))
         if wait_s > 0.0:
+            for earlier, earlier_key in taken:  # otherwise one limited user could use up a limit that all share
+                earlier.charge(earlier_key, -1, now)
             return Failure(429, flags.RATE_LIMITED, f"rate limit of {limiter.text} is exceeded", wait_s)
+        taken.append((limiter, key))
     return None

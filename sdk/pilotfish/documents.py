@@ -5,8 +5,7 @@ import logging
 import math
 import secrets
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from types import EllipsisType
@@ -385,7 +384,7 @@ async def persist[T](read: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(RECONNECT_S)
 
 
-async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncGenerator[Snapshot]:
+async def _watch(documents: Documents, collection: str, options: Mapping[str, str], after: str) -> AsyncIterator[Snapshot]:
     delivered: set[str] = set()
     is_resumed = bool(after)
     async for page in poll(documents, _collection_path(collection), collection, options, after):
@@ -430,8 +429,8 @@ class Document:
         self.collection = collection
         self.id = id
         self._started_at = started_at
-        self._last_read: str | float | None = None
-        """The time of the last read, if that found the document: the agent's for a `get`, or the Unix time of a watch's snapshot."""
+        self._last_read: str | None = None
+        """The agent's time of the last `get`, if that found the document. A watch leaves it, since the caller may still hold that copy."""
         self._documents = documents
         self._recent_reads = documents._transport.recent_reads
         self._options = options
@@ -501,11 +500,6 @@ class Document:
         self._last_read = None
         return Receipt(response["consistency"], response["degraded"])
 
-    async def watch(self, *, after: str = "") -> AsyncIterator[Snapshot]:
+    def watch(self, *, after: str = "") -> AsyncIterator[Snapshot]:
         """The current state, if the document was ever written, then its changes. See `Documents.watch`."""
-        options = {**self._options, "id": self.id}
-        async with aclosing(_watch(self._documents, self.collection, options, after)) as snapshots:
-            async for snapshot in snapshots:
-                if self._last_read is not None:  # later writes build on this state, not on that of the `get`
-                    self._last_read = None if snapshot.value is None else time.time()
-                yield snapshot
+        return _watch(self._documents, self.collection, {**self._options, "id": self.id}, after)

@@ -116,6 +116,11 @@ class KeyLayout:
         """The key that caches whether an agent of 0.9 is connected."""
         return self._prefix + b":old"
 
+    @property
+    def plain_names_end(self) -> bytes:
+        """The key with the Unix time, in milliseconds, at which all agents stop using the names that 0.9 knows."""
+        return self._prefix + b":end"
+
     def limit(self, name: str, bucket: str) -> bytes:
         """The key of a shared rate limit's bucket."""
         return b"%s:l:{%s:%s}" % (self._prefix, escaped(name.encode()), escaped(bucket.encode()))

@@ -1,6 +1,7 @@
 """Implements `Tier` on Redis."""
 
 import asyncio
+import math
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -429,9 +430,19 @@ class RedisTier:
         search = partial(_has_key, self, lambda key: key.namespace == namespace)
         return await self._shared_search(self.names.search_result(namespace), search, SEARCH_RESULT_MS)
 
-    async def has_old_client(self, age_s_max: float) -> bool:
-        """Return whether an agent of 0.9 is connected. This lists all clients, so agents share the result. Raises TierError."""
-        return await self._shared_search(self.names.old_clients, partial(_has_old_client, self.client), round(age_s_max * 1000))
+    async def plain_names_end(self, poll_s: float) -> float:
+        """Return the Unix time at which to stop allowing for agents of 0.9. It is infinite while one is connected. Raises TierError.
+
+        It lies a few polls after the last sighting, so all agents learn it in time and switch together. While some had switched, two
+        conditional puts of a new key could both succeed. The search lists all clients, so agents share its result.
+        """
+        name, poll_ms = self.names.plain_names_end, round(poll_s * 1000)
+        if await self._shared_search(self.names.old_clients, partial(_has_old_client, self.client), poll_ms):
+            with suppress(TierError):
+                await self.client.call(name, ("SET", name, wall_ms() + 3 * poll_ms, "PX", SEARCH_RESULT_MS), write=True)
+            return math.inf
+        end_ms = await self.client.call(name, ("GET", name), write=False)
+        return int(end_ms) / 1000 if isinstance(end_ms, bytes) and end_ms.isdigit() else 0.0
 
     async def _shared_search(self, name: bytes, search: Callable[[], Awaitable[bool]], ttl_ms: int) -> bool:
         if (known := await self.client.call(name, ("GET", name), write=False)) in (b"0", b"1"):

@@ -45,7 +45,8 @@ class Start(NamedTuple):
         """The header has a time that an agent has issued, or an age, so no browser's clock counts. Raises ApiError."""
         header = plan.sender.head.get(_STARTED.encode())
         if header is None and token_user(plan):
-            return cls(plan.number(_STARTED, 0))
+            forwarded_ms = plan.number(_STARTED, 0)  # the other parameters would be from a browser's clock
+            return cls(forwarded_ms, forwarded_ms)
         if header is None:
             return cls(plan.number(_STARTED, 0), plan.number("started_ms", 0), plan.number("read_ms", 0))
         if header.isdigit():
@@ -112,7 +113,7 @@ class Fence:
         read_at = (self.start.for_erasures or self.start.for_erased_fields) / 1000
         if not value or not read_at or not erased_fields.any_in(replica.load(key), value, read_at):
             return
-        is_for_returned_user = subject and erasure_state(replica, subject).requested_at >= read_at
+        is_for_returned_user = subject and erasure_state(replica, subject).done_at >= read_at
         if not is_for_returned_user:
             raise EditError(USER_ERASED, "an erasure changed a field after the read that this write follows; read again first")
 

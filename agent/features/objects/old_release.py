@@ -6,6 +6,7 @@ list of clients.
 
 import asyncio
 import math
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -37,7 +38,7 @@ class OldRelease:
         self._log = log
         self._members_version = -1
         self._has_member = False
-        self._has_client: dict[str, bool] = {}
+        self._plain_names_end: dict[str, float] = {}
         """By tier, once it has responded."""
         self._had_agent = False
         self._loop = asyncio.get_running_loop()
@@ -53,12 +54,13 @@ class OldRelease:
 
     def has_asked_tiers(self) -> bool:
         """Return whether every tier has responded, or has had the time to."""
-        return len(self._has_client) == len(self._tiers) or self._loop.time() >= self._first_replies_due
+        return len(self._plain_names_end) == len(self._tiers) or self._loop.time() >= self._first_replies_due
 
     def has_agent(self) -> bool:
         """Return whether an agent of 0.9 may use this Kubernetes namespace's objects."""
         is_in_other_region = self._node is not None and self._node.regions.has_old_agents
-        has_agent = is_in_other_region or self._has_old_member() or any(self._has_client.values())
+        is_at_tier = time.time() < max(self._plain_names_end.values(), default=0.0)
+        has_agent = is_in_other_region or is_at_tier or self._has_old_member()
         self._had_agent |= has_agent
         return has_agent
 
@@ -73,11 +75,12 @@ class OldRelease:
     async def _watch_clients(self, tier: RedisTier) -> None:
         while True:
             with suppress(TierError):
-                has_client = await tier.has_old_client(CLIENTS_POLL_S)
-                if has_client != self._has_client.get(tier.name, False):
+                end = await tier.plain_names_end(CLIENTS_POLL_S)
+                has_client = end == math.inf
+                if has_client != (self._plain_names_end.get(tier.name) == math.inf):
                     self._log.info("agents of 0.9 use the tier" if has_client else "agents of 0.9 have left the tier", tier=tier.name)
-                self._has_client[tier.name] = has_client
-            await asyncio.sleep(CLIENTS_POLL_S if tier.name in self._has_client or self.has_asked_tiers() else POLL_S)
+                self._plain_names_end[tier.name] = end
+            await asyncio.sleep(CLIENTS_POLL_S if tier.name in self._plain_names_end or self.has_asked_tiers() else POLL_S)
 
     def may_hold(self, plain: Namespace) -> bool:
         """Return False once a plain name is known to hold nothing."""

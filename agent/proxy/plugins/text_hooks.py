@@ -25,11 +25,13 @@ _CALLS: Final = (
     *(f"/**/*:{method}" for method in ("generateContent", "streamGenerateContent", "countTokens")),
 )
 _SOCKETS: Final = (
-    *(f"/**/{name}" for name in ("responses", "v1/realtime/*", "openai/realtime", "v1/live/sessions/*", "*BidiGenerateContent*")),
+    *(f"{base}/{name}/*" for base in ("/v1", "/**/openai", "/**/openai/v1") for name in ("realtime", "live/sessions")),
+    *(f"/**/{name}" for name in ("responses", "*BidiGenerateContent*")),
     *(f"/**/v1*/{name}/*" for name in ("chat/completions", "responses", "interactions")),  # a server may ignore the upgrade
 )
-"""These are narrower than `_CALLS`, because applications have WebSockets of their own with names such as `/realtime`."""
-_SOCKETS_WITH_MODEL: Final = (*_SOCKETS, "/**/realtime")
+"""These are narrower than `_CALLS`, because applications have WebSockets of their own with names such as `/api/v1/realtime`."""
+_SOCKETS_WITH_MODEL: Final = (*_SOCKETS, "/**/realtime/*")
+_MODEL_PARAMETERS: Final = ("model", "intent", "call_id")
 
 
 def is_model_call(given: HookInput) -> bool:
@@ -39,7 +41,7 @@ def is_model_call(given: HookInput) -> bool:
         return False
     paths: tuple[str, ...] = _CALLS
     if given.head.upgrade:
-        sockets = _SOCKETS_WITH_MODEL if request.query("model") else _SOCKETS
+        sockets = _SOCKETS_WITH_MODEL if any(request.query(name) for name in _MODEL_PARAMETERS) else _SOCKETS
         paths = sockets + _CALLS if request.has_body else sockets
     return request.path_is_covered(paths) or request.may_move_to((), paths)
 

@@ -118,7 +118,7 @@ def has_deleted_events(document: Document) -> bool:
 
 def store_draft(replica: Replica, key: DocumentKey, draft: str, content: bytes, fence: Fence) -> None:
     stored = decode_draft(content)
-    subject = subject_of(stored.author)
+    subject = subject_of(stored.author) if stored.fingerprint else ""
     is_clients_event = stored.fingerprint and (stored.author is not None or stored.state is not None)  # unlike a timeout or a deletion
     if is_clients_event:
         fence.start.check_deletion(head_of(replica.document(key)).deleted_ms)
@@ -132,9 +132,11 @@ def drop_draft(replica: Replica, key: DocumentKey, draft: str) -> None:
 
 
 def store_event(replica: Replica, key: DocumentKey, generation: int, event: SceneEvent) -> None:
+    """A timeout names its player, who may have been erased. It is not that player's data, which would count as their return."""
     if event.kind != "erased":
         edit = partial(Editor.set, path=_EVENT, value=Raw(encode(event)))
-        replica.write(event_key(key, generation, event.sequence), Write(edit, subject_of(event.author)))
+        subject = "" if event.kind == "timeout" else subject_of(event.author)
+        replica.write(event_key(key, generation, event.sequence), Write(edit, subject))
 
 
 def settle(replica: Replica, key: DocumentKey, pointer: Pointer) -> None:

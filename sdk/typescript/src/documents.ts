@@ -276,8 +276,8 @@ export class Documents {
 /** Each write is applied once, even across retries. */
 export class Document<T extends object = Fields> {
   readonly #path: string;
-  /** The time of the last read, if that found the document: the agent's for a `get`, or the Unix time of a watch's snapshot. */
-  #lastRead: string | number | undefined;
+  /** The agent's time of the last `get`, if that found the document. A watch leaves it, since the caller may still hold that copy. */
+  #lastRead: string | undefined;
 
   constructor(
     private readonly session: CausalSession,
@@ -317,12 +317,8 @@ export class Document<T extends object = Fields> {
   }
 
   /** The current state, if the document was ever written, then its changes. */
-  async *watch(options: WatchOptions = {}): AsyncGenerator<DocumentChange<T>, void> {
-    for await (const change of watch<T>(this.session, this.collection, { ...this.level, id: this.id }, options)) {
-      // Later writes build on this state, not on that of the `get`.
-      if (this.#lastRead !== undefined) this.#lastRead = change.value === null ? undefined : Date.now() / 1000;
-      yield change;
-    }
+  watch(options: WatchOptions = {}) {
+    return watch<T>(this.session, this.collection, { ...this.level, id: this.id }, options);
   }
 
   async #write(method: Call["method"], json: unknown, options: WriteOptions): Promise<Receipt> {

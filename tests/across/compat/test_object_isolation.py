@@ -1,5 +1,6 @@
 """Kubernetes namespaces get their own objects, and keep those of the last release. Run by `make compat`."""
 
+import time
 from contextlib import ExitStack
 from functools import partial
 
@@ -62,6 +63,10 @@ class Pods(ExitStack):
         wait_until(lambda: all(counts(pod) == {len(self.running)} for pod in self.running), "the members to agree", interval_s=0.1)
 
 
+def upgrade_has_ended(redis):
+    return redis.cli("GET", "pf:old") == "0" and time.time() * 1000 > int(redis.cli("GET", "pf:end"))
+
+
 def wait_for(pod, key, value):
     wait_until(lambda: pod.value(key) == value, f"{key} to be {value}")
 
@@ -80,7 +85,7 @@ def test_a_rolling_upgrade_keeps_objects_and_then_separates_them(release, has_re
             wait_for(reader, "mixed", None)
         pods.stop(old)
         if has_redis:
-            wait_until(lambda: pods.redis.cli("GET", "pf:old") == "0", "the upgrade to end", interval_s=0.2)
+            wait_until(lambda: upgrade_has_ended(pods.redis), "the upgrade to end", interval_s=0.2)
 
         staging = pods.start(CURRENT, "a.staging")
         assert staging.value("kept") is None

@@ -146,14 +146,6 @@ def test_a_watch_counts_as_a_read_for_late_writes(application, agent):
         const stale = await watched(inn());
         await sidecar.documents.erase("una", { wait_s: 60 });
         await assert.rejects(inn().put(stale), { code: "user_erased" });
-
-        const kept = inn();
-        await kept.get();
-        await inn().delete();
-        await inn().put({ sign: "New Swan" });
-        await assert.rejects(kept.patch({ open: true }), { code: "deleted" });
-        await kept.put({ ...(await watched(kept)), open: true });
-        assert.deepEqual((await inn().get()).value, { sign: "New Swan", open: true });
         await sidecar.close();
     """
     node(application, *script(code), PILOTFISH_API=agent.addresses["api"][0])

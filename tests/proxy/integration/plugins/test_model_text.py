@@ -41,6 +41,8 @@ MODEL_SOCKETS = [
     "/v1/live/sessions/sess_1/attach",
     "/openai/realtime?deployment=m",
     "/realtime?model=m",
+    "/gateway/v1/realtime?intent=transcription",
+    "/gateway/openai/v1/realtime",
     "//ws/google.ai.generativelanguage.v1beta.GenerativeService.BidiGenerateContent",
     "/ws/google.ai.generativelanguage.v1alpha.GenerativeService.BidiGenerateContentConstrained",
     "/ws/google.cloud.aiplatform.v1.LlmBidiService/BidiGenerateContent",
@@ -169,7 +171,7 @@ def test_a_model_socket_is_refused(rig, target):
     assert len(rig.model.requests) == reached
 
 
-@pytest.mark.parametrize("target", ["/realtime", "/api/realtime?room=1", "/realtime/v1/websocket", "/v1/live", "/v1/messages"])
+@pytest.mark.parametrize("target", ["/realtime", "/api/v1/realtime?room=1", "/realtime/v1/websocket", "/v1/live", "/v1/messages"])
 def test_an_applications_own_socket_passes(rig, target):
     rig.reply = response("OK")
     assert rig.client.get(target, headers=WEBSOCKET).text == "OK"

@@ -317,7 +317,7 @@ def test_service_and_route_rate_limits() -> None:
         config = service(upstream, rate_limits=[{"requests": 5, "per": "1h"}], routes=routes)
         with AgentProcess(config) as agent, RawClient(agent.egress) as client:
             assert [client.get("/dear").status for _ in range(2)] == [200, 429]
-            assert [client.get("/").status for _ in range(4)] == [200, 200, 200, 429]
+            assert [client.get("/").status for _ in range(5)] == [200, 200, 200, 200, 429]  # the refused request did not count
             assert client.get("/dear").status == 429  # all routes share the service's bucket
 
             agent.config["services"]["other"] = {"hosts": ["other"], "endpoints": [upstream.address]}

@@ -223,3 +223,18 @@ def test_watches_end_on_every_agent_whichever_owns_the_partitions(tmp_path):
             restarted = regions.start(name)
             assert outcome(*get(restarted, token, "personas/mira/changes?conversation=ann/1&wait=60s&timeout=20s")) == REVOKED
             regions.wait_connected()
+
+
+def test_a_page_cannot_save_a_copy_from_before_another_users_erasure(agent, backend, user):
+    guest = f"guest-{user}"
+    note = backend.documents.document("notes", f"{user}/party")
+    note.put({"host": user})
+    note.patch({"guest": "Elm Street"}, subject=guest)
+    token = backend.user_token(user, collections={"notes": "write"})
+    url = f"http://{agent.addresses['rooms'][0]}/v1/documents/notes/{user}/party"
+    with httpx.Client(headers={"Authorization": f"Bearer {token}"}, timeout=TIMEOUT_S, trust_env=False) as page:
+        read = page.get(url)
+        assert backend.documents.erase(guest, wait_s=60).complete
+        saved = page.put(url, json=read.json()["value"], headers={"Pilotfish-Started": read.headers["Pilotfish-Started"]})
+    assert outcome(saved.status_code, saved.json()) == (409, "user_erased")
+    assert note.get().value == {"host": user}

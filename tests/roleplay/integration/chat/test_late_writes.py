@@ -115,33 +115,27 @@ def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar
     assert inn().get().value == {"sign": "Boar", "open": True, "guest": "Oak Street"}
 
 
-@pytest.mark.parametrize("handle", ["kept", "fresh"])
-def test_a_state_that_a_watch_delivers_after_an_erasure_can_be_saved(sidecar, handle):
-    user = f"una-{handle}"
-    guild = sidecar.documents.document("watched-guilds", handle)
-    guild.update(Update().add("members", user), subject=user)
+def test_a_watched_state_can_be_saved_after_an_erasure_but_not_the_copy_of_an_earlier_get(sidecar):
+    guild = sidecar.documents.document("watched-guilds", "red")
+    guild.update(Update().add("members", "una"), subject="una")
     guild.update(Update().add("members", "kim"), subject="kim")
-    guild.get()
-    erase(sidecar, user)
+    stale = guild.get()
+    erase(sidecar, "una")
     current = next(iter(guild.watch()))
-    writer = guild if handle == "kept" else sidecar.documents.document("watched-guilds", handle)
-    writer.put(current.value | {"open": True})
+    with refused():
+        guild.put(stale.value)
+    sidecar.documents.document("watched-guilds", "red").put(current.value | {"open": True})
     assert guild.get().value == {"members": ["kim"], "open": True}
 
 
-@pytest.mark.parametrize("is_recreated", [False, True])
-def test_a_handle_writes_again_once_its_watch_has_passed_a_deletion(sidecar, is_recreated):
-    door, other = (sidecar.documents.document("watched-doors", f"door-{is_recreated}") for _ in range(2))
-    door.put({"open": False})
-    door.get()
-    other.delete()
-    if is_recreated:
-        other.put({"open": False})
-    with pytest.raises(Conflict, match="deleted"):
-        door.put({"open": True})
-    next(iter(door.watch()))
-    door.put({"open": True})
-    assert other.get().value == {"open": True}
+def test_a_turn_that_times_out_is_no_return_of_its_erased_player(sidecar):
+    scene = sidecar.scene("duel-of-vi")
+    scene.set_turns(["vi", "kim"], turn_s=1)
+    erase(sidecar, "vi")
+    wait_until(lambda: scene.state() and "timeout" in [event.kind for event in scene.history()], "the turn's timeout")
+    assert sidecar.documents.erasure("vi").complete
+    with refused():
+        sidecar.documents.document("profiles", "vi").put({"name": "Vi"})
 
 
 @pytest.mark.slow
