@@ -134,13 +134,13 @@ def key_rotated(deployment):
 
 
 def rotate_key(folder, *agents):
-    """Takes one agent of each cluster."""
+    """Takes one agent of each cluster. The old key is in their configuration, so its removal needs `--force`."""
     (folder / "old").write_text(KEY)
     (folder / "new").write_text(OTHER_KEY)
-    for action, file in (("install", "new"), ("use", "new"), ("remove", "old")):
+    for action, file, *flags in (("install", "new"), ("use", "new"), ("remove", "old", "--force")):
         for agent in agents:
             host, port = agent.admin
-            done = pilotfish("cluster", "keys", action, str(folder / file), "--admin", f"{host}:{port}")
+            done = pilotfish("cluster", "keys", action, str(folder / file), *flags, "--admin", f"{host}:{port}")
             assert done.returncode == 0, done.stderr
 
 
