@@ -8,7 +8,6 @@ from msgspec.structs import force_setattr, replace
 
 from agent.core.units import Duration, Positive, Size
 from agent.documents.destinations.config import Destination
-from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES
 
 Level = Literal["eventual", "causal", "bounded", "strong"]
 LEVELS: Final[tuple[Level, ...]] = ("eventual", "causal", "bounded", "strong")
@@ -95,6 +94,8 @@ class DocumentsConfig(Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     def __post_init__(self) -> None:
         """What the agent records about users' chats stays in the regions of those chats."""
         if chat_regions := self.policy("personas").regions:
+            from agent.documents.stored_names import MODEL_USAGE, REFUSED_MESSAGES  # every agent loads this module
+
             unrestricted = [name for name in (MODEL_USAGE, REFUSED_MESSAGES) if not self.policy(name).regions]
             restricted = {name: replace(self.policy(name), regions=chat_regions) for name in unrestricted}
             force_setattr(self, "collections", self.collections | restricted)
