@@ -94,7 +94,10 @@ class Isolation:
         results = await self._service.get_many(current, [key for key in keys if key not in hits])
         found = await asyncio.gather(*(self._or_other(result, other, key, None) for key, result in results.items()))
         results = hits | dict(zip(results, found, strict=True))
-        if taken := [key for key, result in results.items() if current is not namespace and self._is_foreign(result.record)]:
+        if current is namespace:
+            return results
+        taken = [key for key, result in results.items() if self._is_foreign(result.record)]
+        if taken:
             results |= await self._service.get_many(namespace, taken)
         return results
 

@@ -77,10 +77,13 @@ class OldRelease:
             with suppress(TierError):
                 end = await tier.plain_names_end(CLIENTS_POLL_S)
                 has_client = end == math.inf
-                if has_client != (self._plain_names_end.get(tier.name) == math.inf):
-                    self._log.info("agents of 0.9 use the tier" if has_client else "agents of 0.9 have left the tier", tier=tier.name)
+                had_client = self._plain_names_end.get(tier.name) == math.inf
+                if has_client != had_client:
+                    event = "agents of 0.9 use the tier" if has_client else "agents of 0.9 have left the tier"
+                    self._log.info(event, tier=tier.name)
                 self._plain_names_end[tier.name] = end
-            await asyncio.sleep(CLIENTS_POLL_S if tier.name in self._plain_names_end or self.has_asked_tiers() else POLL_S)
+            is_settled = tier.name in self._plain_names_end or self.has_asked_tiers()
+            await asyncio.sleep(CLIENTS_POLL_S if is_settled else POLL_S)
 
     def may_hold(self, plain: Namespace) -> bool:
         """Return False once a plain name is known to hold nothing."""

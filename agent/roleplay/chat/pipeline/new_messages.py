@@ -70,5 +70,8 @@ class NewMessages:
         if not self._moderation.is_active:
             return await forward(call.body, {})
         batch, persona, since = call.read_body(_IMPORT), persona_name(call), time.time() - NEW_S
-        messages = [await self._checked(one, persona, one.user or batch.user) if one.time >= since else one for one in batch.messages]
+        messages = list(batch.messages)
+        for place, message in enumerate(batch.messages):
+            if message.time >= since:
+                messages[place] = await self._checked(message, persona, message.user or batch.user)
         return await forward(call.body if messages == batch.messages else encode(replace(batch, messages=messages)), {})
