@@ -27,7 +27,7 @@ from pilotfish.rooms import Access, Rooms
 from pilotfish.scenes import Scene
 from pilotfish.transport import TIMEOUT_S, Api, duration, segment
 from pilotfish.types import Scope
-from pilotfish.usage import Usage
+from pilotfish.usage import Usage, add_usage
 
 __all__ = ["TIMEOUT_S", "AsyncSidecar", "Barrier", "Cache", "Cluster", "Counter", "Election", "Leadership", "Lock"]
 SESSION_TTL_S: Final = 60.0
@@ -157,6 +157,10 @@ class AsyncSidecar:
         query = {"by": by, "month": month} if month else {"by": by}
         response = await self.documents.request("GET", f"/v1/users/{segment(user)}/usage", query)
         return list(map(Usage.of, response["usage"]))
+
+    async def add_usage(self, user: str, usage: Mapping[str, Any], *, model: str = "") -> None:
+        """Count a model call that is no turn, such as a framework's run. `usage` is as the provider reports it."""
+        await add_usage(self._api, user, usage, model)
 
     # -- coordination
 

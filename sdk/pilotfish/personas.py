@@ -16,6 +16,7 @@ from pilotfish.errors import Conflict, InvalidRequest, NotFound
 from pilotfish.parts import length_of
 from pilotfish.portal import current_caller
 from pilotfish.replies import IDLE_TIMEOUT_S, STREAMING, ReplyWriter, TokenMerger
+from pilotfish.reply_reports import ReplyReports
 from pilotfish.transport import json_body, segment
 from pilotfish.turns import Turn
 
@@ -320,7 +321,7 @@ class Persona:
         first = _given(conversation=conversation, author=author, id=id, reply_to=reply_to, user=user, metadata=metadata)
         first |= _given(author_name=author_name, alternative_to=alternative_to, branch=branch or None, reply_to_version=reply_to_version)
         start = partial(self._request, "POST", "messages", {**first, "streaming": True})
-        return self._writer(conversation, start, idle_timeout_s)
+        return self._writer(conversation, start, idle_timeout_s, user if user != author else None)
 
     def turn(
         self,
@@ -349,14 +350,19 @@ class Persona:
         query = _given(time_zone=time_zone or None, prompt="true" if prompt else None)
         body = _given(user=user, question=question, conversation=conversation, story=story, bytes=size, metadata=metadata, id=id)
         body |= _given(regenerate=regenerate or None, plan=plan or None) | _prompt_fields(options)
-        return Turn(partial(self._request, "POST", "turns", body, **query), partial(self._writer, idle_timeout_s=idle_timeout_s))
+        return Turn(partial(self._request, "POST", "turns", body, **query), partial(self._writer, idle_timeout_s=idle_timeout_s, user=user))
 
     def continue_message(self, conversation: str, id: str, *, idle_timeout_s: float = IDLE_TIMEOUT_S) -> ReplyWriter:
         """Write more into a message's selected version. Entering the block raises NotFound, or Conflict while it has another writer."""
         start = partial(self._request, "POST", "continue", conversation=conversation, id=id)
-        return self._writer(conversation, start, idle_timeout_s)
+        user, slash, _ = conversation.partition("/")
+        return self._writer(conversation, start, idle_timeout_s, user if slash else None)
 
-    def _writer(self, conversation: str, start: Callable[[], Awaitable[dict[str, Any]]], idle_timeout_s: float) -> ReplyWriter:
+    def _writer(
+        self, conversation: str, start: Callable[[], Awaitable[dict[str, Any]]], idle_timeout_s: float, user: str | None
+    ) -> ReplyWriter:
+        """`user` is the one whom the reply answers."""
+
         async def post(tokens: dict[str, Any], wait: str = "", **reply: str) -> dict[str, Any]:
             if wait:
                 query = {"conversation": conversation, **reply, **level_options(self._consistency)}
@@ -367,7 +373,10 @@ class Persona:
 
         follow = partial(self._reply_pages, conversation)
         block = self._stream_block(conversation, time.time())
-        return ReplyWriter(self._request, {}, start=start, post=post, follow=follow, idle_timeout_s=idle_timeout_s, block=block)
+        reports = ReplyReports(self._documents, self._path("refusal"), conversation, user) if user else None
+        return ReplyWriter(
+            self._request, {}, start=start, post=post, follow=follow, idle_timeout_s=idle_timeout_s, block=block, reports=reports
+        )
 
     @contextmanager
     def _stream_block(self, conversation: str, started_at: float) -> Iterator[None]:

@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from pilotfish.conversations import ConversationChange, Message
 from pilotfish.errors import AgentUnreachable, Conflict, NotFound, OutcomeUnknown, SidecarError, TooLarge, Unavailable
 from pilotfish.parts import Part, joined, last_pieces, length_of
+from pilotfish.reply_reports import ReplyReports
 
 HEARTBEAT_S: Final = 2.0
 """The agent interrupts a reply after 10 seconds without a request."""
@@ -59,6 +60,7 @@ class ReplyWriter:
         follow: Callable[[str, str, str], AsyncIterator[Page]] | None = None,
         idle_timeout_s: float = IDLE_TIMEOUT_S,
         block: AbstractContextManager[None] | None = None,
+        reports: ReplyReports | None = None,
     ) -> None:
         self.id: str = ""
         """The message's, once the block has been entered."""
@@ -73,6 +75,7 @@ class ReplyWriter:
         self._follow = follow
         self._block = block or nullcontext()
         """Entered and left together with this writer."""
+        self._reports = reports
         self._idle_timeout_s = idle_timeout_s
         self._written_at = 0.0
         self._run = 0
@@ -154,13 +157,15 @@ class ReplyWriter:
         """End the message with what it has so far, such as when the model has failed. An empty regeneration is removed."""
         return await self._end("interrupted", payload, metadata, END_PATIENCE_S)
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
         self._block.__exit__(None, None, None)
         if kind is None:
             await self.finish()
             return
         with suppress(SidecarError):  # the agent then interrupts the reply itself
             await self._end("interrupted", None, None, patience_s=0.0)
+            if self._reports is not None and not (self.text or self.parts):
+                await self._reports.report_error(self.id, error)
 
     def _begin_write(self) -> None:
         if self._sender is None:
@@ -200,6 +205,8 @@ class ReplyWriter:
             if not self._is_closed:
                 await self._send_patiently(fields, time.monotonic() + patience_s)
                 self._is_closed = True
+                if self.status == "deleted" and self._reports is not None:
+                    await self._reports.report_usage(metadata or {})
                 if self._held is not None:  # the end has released it, and cancelling it would close its connection
                     await asyncio.wait([self._held], timeout=RETRY_S)
         finally:

@@ -166,6 +166,10 @@ class Sidecar(SidecarBase):
         """The tokens that the user's turns have cost, for each period and model. `month` selects one, such as `2026-03`."""
         return self._portal.run(self.asynchronous.usage(user, by=by, month=month))
 
+    def add_usage(self, user: str, usage: Mapping[str, Any], *, model: str = "") -> None:
+        """Count a model call that is no turn, such as a framework's run. `usage` is as the provider reports it."""
+        self._portal.run(self.asynchronous.add_usage(user, usage, model=model))
+
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:
         """Return a lock that is renewed while this process runs and expires `ttl_s` after it dies."""
         return Lock(self._portal, self.asynchronous.lock(name, ttl_s=ttl_s, wait_s=wait_s))

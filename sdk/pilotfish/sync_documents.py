@@ -668,8 +668,8 @@ class ReplyWriter:
         """End the message with what it has so far, such as when the model has failed. An empty regeneration is removed."""
         return self._portal.run(self.asynchronous.interrupt(payload=payload, metadata=metadata))
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._portal.run(self.asynchronous.__aexit__(kind, *_))
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
+        self._portal.run(self.asynchronous.__aexit__(kind, error, *_))
 
 
 class Turn:
@@ -709,5 +709,5 @@ class Turn:
         self._portal.enter(self.asynchronous)
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._portal.run(self.asynchronous.__aexit__(kind, *_))
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
+        self._portal.run(self.asynchronous.__aexit__(kind, error, *_))

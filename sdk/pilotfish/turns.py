@@ -53,5 +53,5 @@ class Turn:
         await self._reply.__aenter__()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self.reply.__aexit__(kind)
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None = None, *_: object) -> None:
+        await self.reply.__aexit__(kind, error)

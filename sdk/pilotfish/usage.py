@@ -1,8 +1,10 @@
-"""What a user's turns have cost: the result of `Sidecar.usage`."""
+"""What a user's turns have cost: `Sidecar.usage` and `Sidecar.add_usage`."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
+
+from pilotfish.transport import Call, Transport, json_body, segment
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,3 +23,10 @@ class Usage:
     @classmethod
     def of(cls, item: Mapping[str, Any]) -> "Usage":
         return cls(*(item[field.name] for field in fields(cls)))
+
+
+async def add_usage(transport: Transport, user: str, usage: Mapping[str, Any], model: str, started_at: float | None = None) -> None:
+    """A second attempt could count twice, so there is none after an unknown outcome."""
+    body = json_body({"usage": dict(usage), "model": model})
+    call = Call("POST", f"/v1/users/{segment(user)}/usage", {}, {"Content-Type": "application/json"}, body, started=started_at)
+    await transport.ask(call, None, again=False)

@@ -15,6 +15,7 @@ from agent.proxy.plugins.prompt_screen import PromptScreen
 from agent.roleplay.chat import endpoints
 from agent.roleplay.chat.characters import api as characters
 from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
+from agent.roleplay.chat.completions import backend_steps
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.pipeline.moderation import Moderation
@@ -59,21 +60,28 @@ class ChatFeature(Feature):
         catalog = Catalog(config, _load_characters(config), routes.call, agent.require(API).config.timeout)
         agent.memory.tables["characters"] = [catalog]
         ledger = self._ledger = Ledger(routes.call, agent.log)
+        moderation = self._moderation(config.upstream)
         if requests := agent.get(DOCUMENT_REQUESTS):
             from agent.roleplay.chat.owner import ChatOwner
 
             scanner = agent.require(DOCUMENT_SCANNER)
             broadcasts = agent.require(BROADCASTS)
-            self._owner = ChatOwner(agent.settings.chat, requests, scanner, broadcasts, routes.call, ledger, self._embedder(), config)
+            self._owner = ChatOwner(
+                agent.settings.chat, requests, scanner, broadcasts, routes.call, ledger, self._embedder(), config, moderation
+            )
         routes.serve(endpoints.API, self._owner.handlers if self._owner else {})
         routes.watches.feeds["replies.follow"] = TokenFeeds(forwarder).park
         TypedRoutes(agent.require(API), token_batches.API, forwarder, agent.log)
         TypedRoutes(agent.require(API), characters.API, routes.call, agent.log)
         TypedRoutes(agent.require(API), usage.API, ledger, agent.log)
-        moderation = self._moderation(config.upstream)
+        TypedRoutes(agent.require(API), backend_steps.API, backend_steps.Steps(moderation, routes.call), agent.log)
         messages = NewMessages(moderation, routes.call)
         routes.fronts |= {"conversations.add_message": messages.add, "conversations.import_messages": messages.add_batch}
-        routes.fronts |= {"conversations.edit_message": messages.edit, "personas.remember": messages.remember}
+        routes.fronts |= {
+            "conversations.edit_message": messages.edit,
+            "personas.remember": messages.remember,
+            "replies.write": messages.stream,
+        }
         prompts = PromptRoutes(agent.provide(PIPELINE, Pipeline(catalog, ledger, moderation)), agent.settings.chat.time_zone)
         routes.fronts |= {"turns.begin": prompts.turn, "context.gather": prompts.context}
 

@@ -21,6 +21,7 @@ from agent.roleplay.chat.migrations.gate import Migration
 from agent.roleplay.chat.migrations.story_names import StoryNames
 from agent.roleplay.chat.personas.layout import ChatRequests
 from agent.roleplay.chat.personas.relationships import Relationships
+from agent.roleplay.chat.pipeline.moderation import Moderation
 from agent.roleplay.chat.replies import token_batches
 from agent.roleplay.chat.replies.live import Replies
 from agent.roleplay.chat.replies.token_source import TokenSource
@@ -45,14 +46,15 @@ class ChatOwner:
         routes: RouteCaller,
         ledger: Ledger,
         embedder: Embedder | None,
-        completions: CompletionsConfig | None = None,
+        completions: CompletionsConfig,
+        moderation: Moderation,
     ) -> None:
         service = store.service
         requests = ChatRequests(service, store.status, store.consistency, store.forwarder, config)
         migration = Migration(store, scanner)
         self.admission = Admission()
         is_overloaded = self.admission.is_overloaded
-        searches = self.searches = Searches(requests, scanner, embedder, self.admission)
+        searches = self.searches = Searches(requests, scanner, embedder, self.admission, moderation.queries)
         background_work = migration.run(), searches.messages.rebuild(is_overloaded), searches.run()
         self._tasks = list(map(asyncio.create_task, background_work))
         self._embedder = embedder
@@ -63,7 +65,7 @@ class ChatOwner:
             store.status.contributors.append(indexer.add_status)
             self._tasks.append(asyncio.create_task(indexer.run()))
         qdrant = self._start_qdrant(requests) if config.has_qdrant_server else None
-        recall = Recall(requests, scanner, qdrant, searches.meaning_of)
+        recall = Recall(requests, scanner, qdrant, searches.meaning_of_unscreened)
         self._replies = Replies(service, broadcasts, searches.chats.newest)
         TokenSource(store.forwarder, self._replies)
         token_batches.serve_batches(store.forwarder, self._replies)

@@ -12,6 +12,7 @@ import { Leases } from "./node/leases.js";
 import { Lock, type LockOptions } from "./node/locks.js";
 import { Objects } from "./node/objects.js";
 import { type Conversation, listConversations } from "./personas.js";
+import { addUsage } from "./reply_reports.js";
 import type { Schemas } from "./schemas.js";
 import { splitOptions } from "./session.js";
 import { TokenBatches, tokenBatches } from "./token_batches.js";
@@ -89,6 +90,11 @@ export class Sidecar extends Client {
   async usage(user: string, { by, month, ...call }: CallOptions & { by?: "day" | "month"; month?: string } = {}): Promise<Schemas["UsageRow"][]> {
     const request = { ...call, method: "GET", path: `/v1/users/${segment(user)}/usage`, query: { by, month } } as const;
     return (await this.transport.json<Schemas["UsageReport"]>(request)).usage;
+  }
+
+  /** Count a model call that is no turn, such as a framework's run. `usage` is as the provider reports it. */
+  addUsage(user: string, usage: object, { model, ...call }: CallOptions & { model?: string } = {}): Promise<void> {
+    return addUsage(this.transport, user, { ...call, json: { usage, model } });
   }
 
   /** Release this client's locks and leases, end its watches, and close its connections. */

@@ -5,6 +5,7 @@ import { type Query, segment } from "./encoding.js";
 import { Conflict, InvalidRequest, NotFound, Unavailable } from "./errors.js";
 import { codePoints, lengthOf } from "./parts.js";
 import { type ReplyText, TokenMerger } from "./replies.js";
+import { ReplyReports } from "./reply_reports.js";
 import { ReplyWriter, type StartedReply, type WriterOptions } from "./reply_writer.js";
 import type { Body, Result, Schemas } from "./schemas.js";
 import { type CausalSession, type LevelOptions, levelQuery, splitOptions } from "./session.js";
@@ -164,7 +165,8 @@ export class Persona {
   ): Promise<ReplyWriter> {
     const [call, { idle_timeout_s, ...fields }] = splitOptions(options);
     const json = { ...fields, conversation, author, streaming: true };
-    return this.#writer(conversation, await this.#send("POST", "messages", { ...call, json }), call, { idle_timeout_s });
+    const user = fields.user === author ? undefined : fields.user;
+    return this.#writer(conversation, await this.#send("POST", "messages", { ...call, json }), call, { idle_timeout_s }, user);
   }
 
   /**
@@ -179,7 +181,7 @@ export class Persona {
     const persona = this.since(this.startedAt ?? Date.now() / 1000);
     const query = { time_zone, prompt: prompt || undefined };
     const { conversation, context, dropped, shed, reply } = await this.#send<StartedTurn>("POST", "turns", { ...call, query, json });
-    const writer = this.#writer(conversation, reply, call, { idle_timeout_s });
+    const writer = this.#writer(conversation, reply, call, { idle_timeout_s }, user);
     writer.prompt = context.prompt;
     return withMessages({ conversation, context, dropped, reply: writer, persona, ...(shed ? { shed } : {}) }, context);
   }
@@ -189,13 +191,21 @@ export class Persona {
     await this.#send("POST", "turns", { ...options, json: { user, plan, question: "", dry_run: true } });
   }
 
+  /** The user's answers to tool calls, with each string masked or removed as the agent's plugins decide. */
+  async moderate<T>(user: string, values: T[], options: CallOptions = {}): Promise<T[]> {
+    const request = { ...options, method: "POST", path: `${this.#path}/moderate`, json: { user, values } } as const;
+    return (await this.#session.transport.json<{ values: T[] }>(request)).values;
+  }
+
   /** Write more into a message's selected version. Throws NotFound, or Conflict while it has another writer. */
   async continueMessage(conversation: string, id: string, options: Options<WriterOptions> = {}): Promise<ReplyWriter> {
     const [call, writing] = splitOptions(options);
-    return this.#writer(conversation, await this.#send("POST", "continue", { ...call, query: { conversation, id } }), call, writing);
+    const user = conversation.includes("/") ? conversation.split("/")[0] : undefined;
+    return this.#writer(conversation, await this.#send("POST", "continue", { ...call, query: { conversation, id } }), call, writing, user);
   }
 
-  #writer(conversation: string, started: StartedReply, call: CallOptions, options: WriterOptions): ReplyWriter {
+  /** `user` is the one whom the reply answers. */
+  #writer(conversation: string, started: StartedReply, call: CallOptions, options: WriterOptions, user?: string | null): ReplyWriter {
     const query = { conversation, id: started.id, alternative: started.alternative ?? started.id };
     const batches = tokenBatches.get(this.#session.transport);
     const post = async (json: object, hold_s?: number): Promise<Pick<ReplyText, "status" | "watched">> => {
@@ -207,7 +217,8 @@ export class Persona {
       const pages = this.#replyPages(query, BEYOND_ANY_TEXT, signal);
       while (!(await pages.next()).done);
     };
-    return new ReplyWriter(started, { post, waitForEnd, signal: call.signal }, options);
+    const reports = user ? new ReplyReports(this.#session.transport, `${this.#path}/refusal`, { user, conversation, reply: started.id }) : undefined;
+    return new ReplyWriter(started, { post, waitForEnd, signal: call.signal, reports }, options);
   }
 
   /** End a streaming message with its text so far, and return its status. That is not `stopped` if it had already ended. */

@@ -3,6 +3,7 @@
 import { isTransient } from "./classify.js";
 import { Conflict, NotFound, TooLarge } from "./errors.js";
 import { type Part, type Piece, codePoints, joined, lengthOf } from "./parts.js";
+import type { ReplyReports } from "./reply_reports.js";
 import type { Body, Result, Schemas } from "./schemas.js";
 import { sleep } from "./transport.js";
 
@@ -18,7 +19,7 @@ const IDLE_TIMEOUT_S = 600;
 const END_PATIENCE_S = 60;
 /** The agent's limit for the text in one request. */
 const PIECE_LENGTH_MAX = 65_536;
-const BYTES_PER_TOKEN = 4;
+export const BYTES_PER_TOKEN = 4;
 const HALF_A_PAIR = /[\ud800-\udbff]$/;
 const NOTHING = { units: 0, offset: 0, pieces: 0, partsOffset: 0 };
 
@@ -40,6 +41,8 @@ interface Requests {
   waitForEnd(signal: AbortSignal): Promise<void>;
   /** The caller's. It interrupts the reply instead of cancelling requests, since only the writer may have the latest text. */
   signal?: AbortSignal | undefined;
+  /** For a reply to a user. */
+  reports?: ReplyReports | undefined;
 }
 
 const now = () => performance.now() / 1000;
@@ -108,13 +111,18 @@ class Sender {
     await this.#sending;
     try {
       if (this.#error instanceof TooLarge) throw this.#error; // the agent has ended the reply, without the rest of the text
-      if (!this.#isClosed) await this.#sendPatiently(fields);
-      this.#isClosed = true;
+      if (!this.#isClosed) await this.#close(fields);
       if (end === "complete" && this.status === "interrupted") this.requests.signal?.throwIfAborted();
       return this.status;
     } finally {
       this.ended.abort();
     }
+  }
+
+  async #close(fields: LastFields): Promise<void> {
+    await this.#sendPatiently(fields);
+    this.#isClosed = true;
+    if (this.status === "deleted") await this.requests.reports?.reportUsage(fields.metadata ?? undefined);
   }
 
   async #sendPatiently(fields: LastFields): Promise<void> {
@@ -214,8 +222,12 @@ export class ReplyWriter {
   reported?: { usage: unknown; model?: unknown };
   /** The reply's end records this prompt's sources, and an estimate of its usage unless the metadata has that. */
   prompt: Schemas["Prompt"] | null | undefined;
+  /** Replaces the prompt's size in that estimate: for a prompt of your own, or for several calls to the model. */
+  inputTokens: number | undefined;
+  /** The metadata that stays beside those records, unless the end brings its own. */
+  metadata: Outcome["metadata"];
   readonly #sender: Sender;
-  readonly #openedWith: Outcome["metadata"];
+  readonly #reports: ReplyReports | undefined;
   /** A continued reply has this much already, and has been charged for it. */
   readonly #earlierBytes: number;
   #isReasoning = false;
@@ -225,7 +237,8 @@ export class ReplyWriter {
   constructor(started: StartedReply, requests: Requests, { idle_timeout_s = IDLE_TIMEOUT_S }: WriterOptions) {
     this.id = started.id;
     this.alternative = started.alternative ?? started.id;
-    this.#openedWith = started.metadata;
+    this.metadata = started.metadata;
+    this.#reports = requests.reports;
     this.#sender = new Sender(started, requests, new WeakRef(this), idle_timeout_s);
     this.#earlierBytes = this.#writtenBytes();
   }
@@ -291,23 +304,31 @@ export class ReplyWriter {
     return this.#sender.end("complete", this.#withRecord(outcome));
   }
 
-  /** End the message with what it has so far, such as when the model has failed. An empty regeneration is removed. */
-  interrupt(outcome: Outcome = {}): Promise<ReplyStatus> {
-    return this.#sender.end("interrupted", this.#withRecord(outcome));
+  /**
+   * End the message with what it has so far, such as when the model has failed. An empty regeneration is removed.
+   * Pass the model's `error`: if the provider has refused the content, the user's message is removed too.
+   */
+  async interrupt({ error, ...outcome }: Outcome & { error?: unknown } = {}): Promise<ReplyStatus> {
+    const status = await this.#sender.end("interrupted", this.#withRecord(outcome));
+    if (!this.text && !this.#sender.pieces.length) await this.#reports?.reportError(error);
+    return status;
   }
 
   #writtenBytes(): number {
-    return new TextEncoder().encode(this.text + this.parts.map((part) => part.text ?? "").join("")).length;
+    const texts = this.parts.map((part) => part.text ?? JSON.stringify(part.input) ?? "");
+    return new TextEncoder().encode(this.text + texts.join("")).length;
   }
 
   #withRecord(outcome: Outcome): Outcome {
     const { prompt, reported } = this;
-    if (!prompt && !reported) return outcome;
-    const metadata: Record<string, unknown> = { ...(outcome.metadata ?? this.#openedWith), ...reported };
-    if (!prompt) return { ...outcome, metadata };
     const length = this.#writtenBytes() - this.#earlierBytes;
-    if (length) metadata.usage ??= { prompt_tokens: prompt.tokens, completion_tokens: Math.floor(length / BYTES_PER_TOKEN), estimated: true };
-    if (Object.keys(prompt.told).length) metadata.told = prompt.told;
+    const inputTokens = this.inputTokens ?? (length ? prompt?.tokens : undefined);
+    if (!prompt && !reported && inputTokens === undefined) return outcome;
+    const metadata: Record<string, unknown> = { ...(outcome.metadata ?? this.metadata), ...reported };
+    if (inputTokens !== undefined) {
+      metadata.usage ??= { prompt_tokens: inputTokens, completion_tokens: Math.floor(length / BYTES_PER_TOKEN), estimated: true };
+    }
+    if (prompt && Object.keys(prompt.told).length) metadata.told = prompt.told;
     return { ...outcome, metadata };
   }
 }

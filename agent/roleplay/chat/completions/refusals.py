@@ -35,12 +35,17 @@ _OF_TEXT_HOOK: Final = b'"code": "refused"'
 """Those hooks have admitted the user's message already."""
 
 
+def names_content(status: int, error: bytes) -> bool:
+    """Whether an error says that a filter has refused the prompt."""
+    return status in (400, 403, 422, 451) and _ABOUT_CONTENT.search(error[:ERROR_BYTES_MAX]) is not None
+
+
 def refuses_content(status: int, error: bytes) -> bool:
-    """Whether an error blames what the prompt says. A 403 does, unless it names another reason or only its status."""
+    """Whether the provider's error blames what the prompt says. A 403 does, unless it names another reason or only its status."""
     error = error[:ERROR_BYTES_MAX]
-    if status not in (400, 403, 422, 451) or not error.strip() or _OF_TEXT_HOOK in error:
+    if not error.strip() or _OF_TEXT_HOOK in error:
         return False
-    if _ABOUT_CONTENT.search(error):
+    if names_content(status, error):
         return True
     return status == 403 and not (_ABOUT_ACCOUNT.search(error) or _STATUS_ALONE.search(error))
 
@@ -125,6 +130,18 @@ class Refusals:
         fingerprints = list(dict.fromkeys([*earlier, *map(_fingerprint, newest)]))
         with suppress(ApiError):
             await self._calls.put_document(self._name, _Record(fingerprints[-KEPT_MAX:]))
+
+    async def withdraw_exchange(self, conversation: str, reply_id: str) -> bool:
+        """Remove an empty reply, and the user's message that it answers. False if it is no such reply. Raises ApiError."""
+        reply = await self._calls.message(conversation, reply_id)
+        if reply is None or not reply.reply_to or reply.content or reply.parts or len(reply.versions()) > 1:
+            return False
+        question = await self._calls.message(conversation, reply.reply_to)
+        if question is None or question.author != self._user:
+            return False
+        await self._calls.delete_version(conversation, reply.id, reply.selected_id, or_message=True)
+        await self._remove(conversation, [question.content])
+        return await self._calls.message(conversation, question.id) != question
 
     async def _remove_results(self, conversation: str, messages: list[Payload]) -> None:
         """Later prompts then leave out the tools' calls too."""

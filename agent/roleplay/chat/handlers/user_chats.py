@@ -169,7 +169,7 @@ class UserChatApi:
         self._scanner = scanner
         self._recent = RecentChats(requests.service, scanner)
         self._search = searches.messages
-        self._meaning_of = searches.meaning_of
+        self._meaning_of = searches.meaning_of_unscreened
         requests.forwarder.handle(_RECENT, self._recent_here)
         requests.forwarder.handle(_SEARCH, self._search_here)
 

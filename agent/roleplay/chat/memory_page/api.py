@@ -178,7 +178,8 @@ class MemoryApi:
         calls, user = await self._authorize(call)
         character = await self._catalog.find(persona_name(call), user)
         reach: stories.Reach = "all" if character is not None and character.remembers == "all" else "story"
-        query = ContextQuery(user, asked.question, self._budget_bytes, story=asked.story, remember=reach)
+        question = await self._pipeline.screen_text(user, asked.question)
+        query = ContextQuery(user, question, self._budget_bytes, story=asked.story, remember=reach)
         context = await calls.query(Context, "context.gather", query)
         pins = [Fact(pin.id, pin.content, pin.time) for pin in context.pins if not pin.is_lore]
         pinned = {pin.id for pin in pins}

@@ -72,6 +72,19 @@ class Moderation:
             raise _error_of(refusal)
         return list(map(_with_texts, values, found, strict=True))
 
+    async def withheld(self, user: str, values: list[Any]) -> list[Any]:
+        """Take values whose refusal must not end the chat. `WITHHELD` replaces each text that is refused."""
+        found = await self._check(user, values)
+        allowed = [[one if one.refusal is None else PromptText(WITHHELD) for one in texts] for texts in found]
+        return list(map(_with_texts, values, allowed, strict=True))
+
+    async def queries(self, texts: list[str]) -> list[str] | None:
+        """The texts of a search, or None instead of a refusal. It may be called at any time."""
+        try:
+            return await self.rewritten("", texts) if self.is_active else texts
+        except ApiError:
+            return None
+
     async def transcript(self, user: str, messages: list[Payload]) -> Screened:
         """Only the newest message can fail the request. An earlier one that is refused, which the client has kept, is left out."""
         places = [place for place, message in enumerate(messages) if message["role"] in (USER, TOOL)]

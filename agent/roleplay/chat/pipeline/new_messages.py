@@ -8,13 +8,23 @@ from msgspec.json import Decoder, encode
 from msgspec.structs import replace
 
 from agent.documents.interface.routes import Forward, Reply
+from agent.documents.interface.subjects import token_user
 from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.personas.authorship import is_users_own
-from agent.roleplay.chat.personas.model import ImportedMessage, MessageEdit, MessageImport, NewMemory, NewMessage
+from agent.roleplay.chat.personas.model import (
+    CONTENT_LENGTH_MAX,
+    ImportedMessage,
+    MessageEdit,
+    MessageImport,
+    NewMemory,
+    NewMessage,
+    ReplyTokens,
+)
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.runtime.api.call import Call
+from agent.runtime.api.errors import NO, ApiError
 
 NEW_S: Final = 600.0
 """An imported message that is older than this is history, and no refusal may stop its import."""
@@ -22,6 +32,8 @@ _MESSAGE: Final = Decoder(NewMessage)
 _IMPORT: Final = Decoder(MessageImport)
 _EDIT: Final = Decoder(MessageEdit)
 _MEMORY: Final = Decoder(NewMemory)
+_TOKENS: Final = Decoder(ReplyTokens)
+_HEARTBEAT: Final = encode(ReplyTokens(offset=0))
 
 
 class NewMessages:
@@ -57,6 +69,19 @@ class NewMessages:
             content, payload = await self._moderation.rewritten(stored.author, [edit.content, edit.payload])
             edit = replace(edit, content=content, payload=payload)
         return await forward(encode(edit), {})
+
+    async def stream(self, call: Call, forward: Forward) -> Reply:
+        """A page's text is stored only at its end, whole. The owner then lacks the earlier tokens, so the writer sends them again."""
+        user = token_user(call.plan)
+        if not (user and self._moderation.is_active):
+            return await forward(call.body, {})
+        tokens = call.read_body(_TOKENS)
+        if tokens.offset + len(tokens.text) > CONTENT_LENGTH_MAX:
+            raise ApiError(413, "too_large", f"a streamed message that a plugin moderates has at most {CONTENT_LENGTH_MAX} characters", NO)
+        if tokens.end is None:
+            return await forward(_HEARTBEAT, {})
+        text, payload = await self._moderation.rewritten(user, [tokens.text, tokens.payload])
+        return await forward(encode(replace(tokens, text=text, payload=payload)), {})
 
     async def remember(self, call: Call, forward: Forward) -> Reply:
         """Lore is the application's own text, so it passes."""

@@ -1,10 +1,10 @@
-"""Takes the first steps of a turn for `POST /v1/personas/NAME/turns` and `context`, when a request asks for the `prompt`."""
+"""Takes the first steps of a turn for `POST /v1/personas/NAME/turns` and `context`, whose caller calls the model itself."""
 
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Raw, Struct
 from msgspec.json import Decoder, encode
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from agent.documents.interface.routes import Forward, Reply
 from agent.roleplay.chat import time_zones
@@ -21,7 +21,7 @@ from agent.roleplay.chat.prompts.history import Cast
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
 from agent.roleplay.chat.turns.model import TurnRequest, turn_for_context
 from agent.runtime.api.call import Call
-from agent.runtime.api.errors import ApiError, bad
+from agent.runtime.api.errors import UNKNOWN, ApiError, bad
 
 ANYONE: Final = "the player"
 """Fills `{{user}}` in a shared conversation, whose prompt starts alike for all its users."""
@@ -49,6 +49,10 @@ def _parameters(turn: Admitted) -> dict[str, bytes]:
     return {name: value.encode() for name, value in turn.history.parameters().items()}
 
 
+def _with_fields(reply: Reply, fields: dict[str, Any]) -> Reply:
+    return replace(reply, body=encode(_decode_fields(reply.body) | fields))
+
+
 def _text_of_question(turn: Admitted, context: Context) -> str:
     asked = context.recent and context.recent.question
     return turn.request.question or (asked.text if asked else "")
@@ -66,24 +70,45 @@ class PromptRoutes:
         await self._pipeline.check_plan(request.user, request.plan, call.plan.timeout_s)
         request = replace(request, plan="")
         if not call.plan.flag("prompt"):
-            return await forward(_for_owner(await self._screened(request)), {})
+            return await self._turn_without_prompt(request, forward)
         turn = await self._admit(call, request)
         reply = await forward(_for_owner(turn.request), _parameters(turn))
         stored = _decode_stored(reply.body)
         turn = turn._replace(draft=turn.draft._replace(conversation=stored.conversation))
-        context = self._assemble(turn, stored.context, stored.query or _text_of_question(turn, stored.context))
-        return replace(reply, body=encode({**_decode_fields(reply.body), "context": context}))
+        context = await self._screened_after_storing(request.user, stored.context)
+        context = self._assemble(turn, context, stored.query or _text_of_question(turn, context))
+        return _with_fields(reply, {"context": context})
+
+    async def _turn_without_prompt(self, request: TurnRequest, forward: Forward) -> Reply:
+        reply = await forward(_for_owner(await self._screened(request)), {})
+        if not self._pipeline.is_moderated:
+            return reply
+        return _with_fields(reply, {"context": await self._screened_after_storing(request.user, _decode_stored(reply.body).context)})
+
+    async def _screened_after_storing(self, user: str, context: Context) -> Context:
+        try:
+            return await self._pipeline.screen_context(user, context)
+        except ApiError as error:
+            error.applied = UNKNOWN
+            raise
 
     async def context(self, call: Call, forward: Forward) -> Reply:
         if not call.plan.flag("prompt"):
-            return await forward(call.body, {})
+            return await self._context_without_prompt(call, forward)
         turn = await self._admit(call, turn_for_context(call))
         screened = turn.request
         query = replace(call.read_body(_QUERY), query=screened.question or "", bytes=screened.bytes, speaker=screened.speaker)
         reply = await forward(_for_owner(query), _parameters(turn))
-        context = _decode_context(reply.body)
+        context = await self._pipeline.screen_context(query.user, _decode_context(reply.body))
         context = self._assemble(turn, context, _text_of_question(turn, context))
-        return replace(reply, body=encode({**_decode_fields(reply.body), **_decode_fields(encode(context))}))
+        return _with_fields(reply, asdict(context))
+
+    async def _context_without_prompt(self, call: Call, forward: Forward) -> Reply:
+        if not self._pipeline.is_moderated:
+            return await forward(call.body, {})
+        query = call.read_body(_QUERY)
+        reply = await forward(encode(replace(query, query=await self._pipeline.screen_text(query.user, query.query))), {})
+        return _with_fields(reply, asdict(await self._pipeline.screen_context(query.user, _decode_context(reply.body))))
 
     async def _character(self, speaker: str, request: TurnRequest) -> Character | None:
         """None if storage has failed. The turn then goes on without a prompt, which its caller may not need.

@@ -10,6 +10,7 @@ from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.personas.context_model import MEMORY_BYTES, Context
 from agent.roleplay.chat.personas.model import Payload
 from agent.roleplay.chat.pipeline.moderation import Moderation, Screened
+from agent.roleplay.chat.pipeline.stored_text import screened_context
 from agent.roleplay.chat.prompts.assemble import Assembled, Draft, Recall, assemble
 from agent.roleplay.chat.turns.model import PATIENCE_SHARE, HistoryWanted, TurnRequest
 from agent.roleplay.chat.usage.ledger import Ledger
@@ -61,6 +62,12 @@ class Pipeline:
         """Raises ApiError."""
         screened = await self.screen(user, [{"role": USER, "content": text}])
         return str(screened.messages[0]["content"])
+
+    async def screen_context(self, user: str, context: Context) -> Context:
+        """For a prompt that the caller sends to the model itself. Raises ApiError."""
+        if self._moderation is None or not self.is_moderated:
+            return context
+        return await screened_context(self._moderation, user, context)
 
     async def admit(self, persona: str, request: TurnRequest, draft: Draft, *, has_whole_chat: bool = False) -> Admitted:
         """`has_whole_chat` means that the caller sends the earlier turns itself. Raises ApiError."""

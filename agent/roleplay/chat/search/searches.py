@@ -1,6 +1,7 @@
 """The indexes of an owner's conversations, which all its searches share."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from agent.core.table_budget import PRESSURE_SHARE
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 SWEEP_INTERVAL_S: Final = 60.0
 USER_MESSAGES_SHARE: Final = 1 / 16
 """Of the cache: the most that one user's messages take."""
+type QueryScreen = Callable[[list[str]], Awaitable[list[str] | None]]
+"""Returns the queries as the plugins have masked them, or None unless they allow all."""
 
 
 class Searches:
@@ -29,9 +32,11 @@ class Searches:
         scanner: Scanner,
         embedder: Embedder | None = None,
         admission: Admission | None = None,
+        screen: QueryScreen | None = None,
     ) -> None:
         capacity = requests.config.search_cache
         self._embedder = embedder
+        self._screen = screen
         self.cache = ScopeCache(requests.service, scanner, capacity if embedder is None else 2 * capacity)
         self._bytes_max = self.cache.scopes.capacity
         self.vectors = VectorCache(self.cache, capacity)
@@ -45,6 +50,13 @@ class Searches:
 
     async def meaning_of(self, texts: list[str]) -> Meaning | None:
         return None if self._embedder is None else await self._embedder.meaning_of(texts)
+
+    async def meaning_of_unscreened(self, texts: list[str]) -> Meaning | None:
+        """A query that the plugins refuse never reaches the embedding server, and matches by its words alone."""
+        if self._embedder is None or self._screen is None:
+            return await self.meaning_of(texts)
+        screened = await self._screen(texts)
+        return None if screened is None else await self.meaning_of(screened)
 
     async def run(self) -> None:
         """Free the memory of idle users, until cancelled."""

@@ -1,15 +1,19 @@
-"""Serves `GET /v1/users/USER/usage`, on any agent that has `documents`."""
+"""Serves `/v1/users/USER/usage`, on any agent that has `documents`."""
 
 import re
+import time
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import asdict
+
 from agent.core.access import RequiredGrant
-from agent.documents.interface.routes import path_name
+from agent.documents.interface.routes import STARTED, path_name
+from agent.documents.interface.subjects import Start
 from agent.documents.keys import check_name
 from agent.documents.stored_names import MODEL_USAGE
 from agent.roleplay.chat.usage.ledger import Ledger, by_month
-from agent.roleplay.chat.usage.model import UsageReport
+from agent.roleplay.chat.usage.model import Charge, CountedTokens, ReportedUsage, UsageReport
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint, Parameter
 from agent.runtime.api.errors import bad
@@ -22,12 +26,30 @@ def _read_ledger(call: Call) -> Iterator[RequiredGrant]:
     yield RequiredGrant("documents", "read", b"%b/%b/" % (MODEL_USAGE.encode(), call.plan.name))
 
 
-async def _report(ledger: Ledger, call: Call) -> UsageReport:
+def _write_ledger(call: Call) -> Iterator[RequiredGrant]:
+    yield RequiredGrant("documents", "write", b"%b/%b/" % (MODEL_USAGE.encode(), call.plan.name))
+
+
+def _user_of(call: Call) -> str:
     user = check_name("user", path_name(call))
-    period = call.plan.text("by") or "day"
-    month = call.plan.text("month")
     if "/" in user:
         raise bad("user", user, "a name without a slash")
+    return user
+
+
+async def _add(ledger: Ledger, call: Call, reported: ReportedUsage) -> CountedTokens:
+    charge = Charge.of(asdict(reported))
+    if charge is None:
+        raise bad("usage", ", ".join(reported.usage), "whole numbers of input and output tokens, as a provider names them")
+    started_at = Start.of(call.plan).for_erasures / 1000 or time.time()
+    await ledger.record(_user_of(call), charge, started_at, call.plan.timeout_s)
+    return CountedTokens(charge.input_tokens, charge.output_tokens)
+
+
+async def _report(ledger: Ledger, call: Call) -> UsageReport:
+    user = _user_of(call)
+    period = call.plan.text("by") or "day"
+    month = call.plan.text("month")
     if period not in ("day", "month"):
         raise bad("by", period, "day or month")
     if month and not _MONTH.fullmatch(month):
@@ -45,6 +67,16 @@ API: Final = typed_api(
         query=(Parameter("by", "`day` (the default) or `month`"), Parameter("month", "Only this month, such as `2026-03`")),
         response=UsageReport,
         access=_read_ledger,
+    ),
+    Endpoint(
+        "POST",
+        "users/{name}/usage",
+        _add,
+        summary="Add a model call that has no stored reply to a user's ledger",
+        query=(STARTED,),
+        body=ReportedUsage,
+        response=CountedTokens,
+        access=_write_ledger,
     ),
     name="The user's ID",
 )

@@ -60,11 +60,14 @@ def by_month(days: Iterable[UsageRow]) -> list[UsageRow]:
     return [UsageRow(month, model, **counters) for (month, model), counters in sorted(totals.items())]
 
 
-def _amounts(day: str, charge: Charge) -> _Amounts:
+def _entry(user: str, charge: Charge) -> tuple[str, _Amounts]:
+    """The name of this month's document, and what the charge adds to it today."""
+    now = datetime.now(UTC)
     amounts = {"calls": 1, "input_tokens": charge.input_tokens, "output_tokens": charge.output_tokens}
     if charge.is_estimate:
         amounts |= {"estimated_calls": 1, "estimated_tokens": charge.input_tokens + charge.output_tokens}
-    return Counter({("days", day, charge.model, name): amount for name, amount in amounts.items()})
+    by_path: _Amounts = Counter({("days", f"{now:%d}", charge.model, name): amount for name, amount in amounts.items()})
+    return f"{MODEL_USAGE}/{user}/{now:%Y-%m}", by_path
 
 
 class Ledger:
@@ -80,11 +83,17 @@ class Ledger:
         if (charge := Charge.of(metadata)) is not None:
             await asyncio.wait([self.tasks.start(self._add(user, charge, started_at))], timeout=patience_s)
 
+    async def record(self, user: str, charge: Charge, started_at: float, timeout_s: float) -> None:
+        """Add it now, or raise ApiError."""
+        await self._increment(*_entry(user, charge), user, started_at, timeout_s)
+
+    async def _increment(self, name: str, amounts: _Amounts, user: str, started_at: float, timeout_s: float) -> None:
+        operations: list[dict[str, object]] = [{"op": "increment", "path": path, "by": amount} for path, amount in amounts.items()]
+        await PersonaCalls(self._routes, MODEL_USAGE, b"", timeout_s).update_document(name, operations, user, started_at)
+
     async def _add(self, user: str, charge: Charge, started_at: float) -> None:
         """While storage is down, one task for each user and month keeps the sum of what is owed, and tries again."""
-        now = datetime.now(UTC)
-        name = f"{MODEL_USAGE}/{user}/{now:%Y-%m}"
-        amounts = _amounts(f"{now:%d}", charge)
+        name, amounts = _entry(user, charge)
         if name not in self._owed and await self._write(name, amounts, user, started_at):
             return
         owed = self._owed.setdefault(name, amounts)
@@ -100,9 +109,8 @@ class Ledger:
 
     async def _write(self, name: str, amounts: _Amounts, user: str, started_at: float) -> bool:
         """False if it has not applied, and may later. A call that began before its user was erased leaves no trace."""
-        operations: list[dict[str, object]] = [{"op": "increment", "path": path, "by": amount} for path, amount in amounts.items()]
         try:
-            await PersonaCalls(self._routes, MODEL_USAGE, b"", CHARGE_TIMEOUT_S).update_document(name, operations, user, started_at)
+            await self._increment(name, amounts, user, started_at, CHARGE_TIMEOUT_S)
         except ApiError as error:
             if error.applied == NO and error.status in _TEMPORARY:
                 return False

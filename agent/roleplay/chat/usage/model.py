@@ -46,6 +46,17 @@ def estimated_usage(input_tokens: int, output_tokens: int) -> Metadata:
     return {"prompt_tokens": input_tokens, "completion_tokens": output_tokens, "total_tokens": total, "estimated": True}
 
 
+class ReportedUsage(Struct, frozen=True, forbid_unknown_fields=True):
+    usage: Metadata
+    """With the field names of OpenAI, Anthropic or the Vercel AI SDK."""
+    model: str = ""
+
+
+class CountedTokens(Struct, frozen=True):
+    input_tokens: int
+    output_tokens: int
+
+
 class UsageRow(Struct, frozen=True):
     period: str
     """A day or a month in UTC, such as `2026-03-14` or `2026-03`."""

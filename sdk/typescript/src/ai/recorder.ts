@@ -1,8 +1,8 @@
 /** Writes the AI SDK's chunks into a live reply. `messages.ts` reads them back. */
 
-import type { UIMessageChunk } from "ai";
-import type { ReplyWriter } from "../reply_writer.js";
-import { type Prose, proseOf } from "./messages.js";
+import type { UIMessage, UIMessageChunk } from "ai";
+import { BYTES_PER_TOKEN, type ReplyWriter } from "../reply_writer.js";
+import { type Prose, proseOf, textOf } from "./messages.js";
 
 const UNSTORED = new Set(["error", "abort", "tool-input-delta"]);
 /** These are stored only once output follows, so that a regeneration which fails at once leaves the former version selected. */
@@ -29,6 +29,11 @@ function slotOf(chunk: UIMessageChunk): string | undefined {
 }
 
 export class Recorder {
+  /** The chat. Its text stands in for a prompt that the application builds itself, when the usage must be estimated. */
+  messages: UIMessage[] = [];
+  /** Why the reply has failed. */
+  error: unknown;
+  #steps = 0;
   #hasFailed = false;
   #hasOutput = false;
   readonly #waiting: UIMessageChunk[] = [];
@@ -44,6 +49,7 @@ export class Recorder {
 
   add(chunk: UIMessageChunk): void {
     this.#hasFailed ||= chunk.type === "error" || chunk.type === "abort";
+    if (chunk.type === "start-step") this.#steps++;
     if ("messageMetadata" in chunk) this.#noteUsage(chunk.messageMetadata);
     if (UNSTORED.has(chunk.type) || ("transient" in chunk && chunk.transient)) return;
     this.#waiting.push(chunk);
@@ -54,7 +60,15 @@ export class Recorder {
   async end(): Promise<void> {
     if (!this.#hasFailed) for (const waiting of this.#waiting.filter((chunk) => "messageMetadata" in chunk)) this.#take(waiting);
     this.#writeUpdates();
-    await (this.#hasFailed ? this.writer.interrupt() : this.writer.finish());
+    if (this.#hasOutput && this.#steps) this.writer.inputTokens = this.#steps * this.#promptTokens();
+    await (this.#hasFailed ? this.writer.interrupt({ error: this.error }) : this.writer.finish());
+  }
+
+  /** Each step sends the whole prompt again. */
+  #promptTokens(): number {
+    if (this.writer.prompt) return this.writer.prompt.tokens;
+    const text = this.messages.map(textOf).join("");
+    return Math.floor(new TextEncoder().encode(text).length / BYTES_PER_TOKEN);
   }
 
   #noteUsage(metadata: unknown): void {

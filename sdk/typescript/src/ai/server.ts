@@ -17,6 +17,8 @@ export interface GeneratedTurn {
   messages: UIMessage[];
   /** Fires when any device stops the reply. */
   abortSignal: AbortSignal;
+  /** For `streamText`, since its stream hides the model's error. A message whose content the provider refuses is then removed. */
+  onError: (event: { error: unknown }) => void;
 }
 
 export interface RespondOptions extends Pick<FileOptions, "storeFile"> {
@@ -128,13 +130,21 @@ function trustedAnswers(route: Route, reply: Message, answers: Part[]): Part[] {
   });
 }
 
+/** The answers that a page's copy of a reply adds, with what the user has typed into them moderated. */
+async function newAnswers(route: Route, reply: Message, copy: UIMessage, stored: UIMessage): Promise<Part[]> {
+  const answers = trustedAnswers(route, reply, answersIn(copy, stored));
+  if (!answers.length) return [];
+  const typed = answers.map(({ output, reason, errorText }) => ({ output, reason, errorText }));
+  const moderated = await route.persona.moderate(route.user, typed);
+  return answers.map((answer, place) => ({ ...answer, ...moderated[place] }));
+}
+
 /** Store the approvals and tool outputs of a reply that the page has not continued. The reply keeps its status. */
 async function storeAnswers(route: Route, chat: string, copy: UIMessage): Promise<void> {
   const { persona } = route;
   const reply = await persona.message(chat, copy.id);
   if (!reply) return;
-  const stored = await toUIMessage(persona, reply);
-  const answers = trustedAnswers(route, reply, answersIn(copy, stored));
+  const answers = await newAnswers(route, reply, copy, await toUIMessage(persona, reply));
   if (!answers.length) return;
   const writer = await reopen(persona, chat, reply);
   for (const answer of answers) writer.writePart(answer);
@@ -152,6 +162,7 @@ async function storeMessage(route: Route, chat: string, message: UIMessage): Pro
 /** Of two devices that answer the same tool call, only the first can reopen the reply. */
 async function reopen(persona: Persona, chat: string, reply: Message): Promise<ReplyWriter> {
   const writer = await persona.continueMessage(chat, reply.id);
+  writer.metadata = { ...reply.metadata, usage: undefined }; // that has been charged
   if (writer.parts.length === (reply.parts?.length ?? 0)) return writer;
   await writer.finish();
   throw outdated();
@@ -189,8 +200,8 @@ async function startContinuation(options: Route, chat: string, message: UIMessag
   if (stored.role !== "assistant" || stored.parts.length > message.parts.length) throw outdated();
   const hasApproval = message.parts.filter(isToolUIPart).some(({ state }) => state === "approval-responded");
   const later = limit < 2 ? [] : await persona.history(chat, { after: reply.id, limit: limit - 1 });
+  const answers = await newAnswers(options, reply, message, stored);
   const writer = await reopen(persona, chat, reply);
-  const answers = trustedAnswers(options, reply, answersIn(message, stored));
   for (const answer of answers) writer.writePart(answer);
   const at = codePoints(reply.content);
   const parts = [...(reply.parts ?? []), ...answers.map((answer) => ({ ...answer, at }))];
@@ -216,21 +227,26 @@ async function run(route: Route, chat: string, turn: Turn, send: (chunk: UIMessa
   const { history, writer } = turn;
   const recorder = new Recorder(writer);
   let failure: UIMessageChunk | undefined; // sent last, since the page may retry at once, and the reply must be stored by then
+  function noteError({ error }: { error: unknown }) {
+    recorder.error ??= error;
+    onError(error);
+  }
   function fail(error: unknown) {
     const chunk = { type: "error", errorText: "The reply failed." } as const;
     recorder.add(chunk);
     failure ??= chunk;
-    onError(error);
+    noteError({ error });
   }
   send({ type: "start", messageId: writer.id });
   try {
     const messages = (await Promise.all(history.map((message) => toUIMessage(persona, message)))).filter(saysAnything);
+    recorder.messages = messages;
     const prompt = async (options: PromptOptions = {}) => {
       const [assembled, context] = await promptFor({ persona, user, chat, messages }, options);
       writer.prompt = context.prompt;
       return assembled;
     };
-    const reader = (await generate({ prompt, messages, abortSignal: writer.signal })).getReader();
+    const reader = (await generate({ prompt, messages, abortSignal: writer.signal, onError: noteError })).getReader();
     for (let next = await reader.read(); !next.done; next = await reader.read()) {
       const chunk = next.value.type === "start" ? { ...next.value, messageId: writer.id } : next.value;
       for (const storable of await storableChunks(chunk, writer, route)) recorder.add(storable);

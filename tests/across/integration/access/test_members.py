@@ -235,11 +235,16 @@ BODIES = {
     "POST /v1/chat/completions": {"model": "stored", "user": "ann", "messages": [{"role": "user", "content": "Hello"}]},
     "POST /v1/responses": {"model": "stored", "user": "ann", "input": "Hello"},
     "POST /v1/messages": {"model": "stored", "metadata": {"user_id": "ann"}, "messages": [{"role": "user", "content": "Hello"}]},
+    "POST /v1/personas/mira/turns": {"user": "ann", "question": "Hello"},
+    "POST /v1/personas/mira/refusal": {"user": "ann", "conversation": "ann/inn", "reply": "1", "status": 400, "error": "flagged"},
+    "POST /v1/users/mira/usage": {"usage": {"input_tokens": 1, "output_tokens": 1}},
     "POST /v1/memory/mira/forget": {"fact": "1"},
     "PUT /v1/personas/mira/character": {"prompt": "1"},
 }
 WITHOUT_STORED_DATA = {"GET /v1/models", "POST /v1/reply-tokens"}
 """They succeed as during a storage outage: with the configured personas, and without accepting a token."""
+LOCAL = {"POST /v1/personas/mira/moderate"}
+"""These never reach another member."""
 
 
 def example_of(schema, document):
@@ -258,7 +263,7 @@ def requests_in(document):
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             line = f"{method.upper()} " + re.sub("{.*?}", "stored" if "/models/" in path else "mira", path)
-            if method == "parameters" or line in OPEN or path.split("/")[2] in OPEN:
+            if method == "parameters" or line in OPEN | LOCAL or path.split("/")[2] in OPEN:
                 continue
             parameters = [one for one in operation.get("parameters", ()) if one.get("in") == "query"]
             query = "&".join(f"{one['name']}=ann" for one in parameters if one.get("required") or one["name"] == "user")

@@ -4,9 +4,11 @@ import asyncio
 import json
 import secrets
 import time
+from functools import partial
 from pathlib import Path
 
 import httpx
+import openai
 import pytest
 from agents import Agent
 from agents.run import CallModelData, ModelInputData
@@ -17,6 +19,7 @@ from tests.across.integration.typescript.conftest import application  # noqa: F4
 from tests.across.integration.typescript.test_typescript_sdk import node
 from tests.harness.agent import AgentProcess
 from tests.harness.completions import ScriptedModel
+from tests.harness.embeddings import EmbeddingServer
 from tests.harness.proxy.upstream import Upstream, response
 from tests.harness.wait import wait_until
 from tests.proxy.integration.plugins.test_docs import RECIPES
@@ -72,9 +75,10 @@ class Rig:
 def running(tmp_path_factory):
     folder = tmp_path_factory.mktemp("moderation")
     (folder / "moderate.py").write_text(RECIPES["moderate"][0])
-    with ScriptedModel() as model, Upstream((rig := Rig(model)).moderate) as moderation:
+    with ScriptedModel() as model, Upstream((rig := Rig(model)).moderate) as moderation, EmbeddingServer() as rig.embedder:
         settings = model.sections() | {"documents": {"data": str(folder / "data")}} | RECIPES["moderate"][1]
         settings["services"]["moderation"] = {"endpoints": [moderation.address]}
+        settings = rig.embedder.added_to(settings) | {"rooms": {"browser": {"listen": "127.0.0.1:0", "secrets": ["s" * 32]}}}
         with AgentProcess(settings, path=folder / "pilotfish.yaml") as agent:
             address = agent.addresses["api"][0]
             with (
@@ -82,6 +86,7 @@ def running(tmp_path_factory):
                 httpx.Client(base_url=f"http://{address}/v1/", trust_env=False, timeout=60) as http,
             ):
                 rig.mira, rig.http = sidecar.persona("mira"), http
+                rig.sidecar, rig.browser_url = sidecar, f"http://{agent.addresses['rooms'][0]}"
                 yield rig
 
 
@@ -154,11 +159,97 @@ def test_a_refused_quote_costs_the_prompt_nothing_else(rig, ending):
 
 
 @pytest.mark.slow
-def test_the_vercel_adapter_sends_masked_text_beside_a_picture_and_keeps_a_plan(rig, application):  # noqa: F811
+@pytest.mark.parametrize(
+    ("case", "stored"),
+    [
+        ("picture", [["I am [email]", "Aye."]]),
+        ("refusal", [["Fail, please.", "", "Go on", "Aye."]]),
+        ("answers", [["Ask me", "Aye."]]),
+        ("stops", [["Roll", ""]]),
+        ("deletion", []),
+        ("dictation", [["I am [email]", ""]]),
+    ],
+)
+def test_the_typescript_sdk_moderates_and_charges(rig, application, case, stored):  # noqa: F811
     code = Path(__file__).with_name("moderated_adapter.mjs").read_text()
-    address = rig.http.base_url.netloc.decode()
-    node(application, "--input-type=module", "--eval", code, PILOTFISH_API=address, CHAT_USER=rig.user)
-    assert rig.stored() == [["I am [email]", "Aye."]]
+    variables = {"PILOTFISH_API": rig.http.base_url.netloc.decode(), "BROWSER_URL": rig.browser_url, "CHAT_USER": rig.user, "CASE": case}
+    node(application, "--input-type=module", "--eval", code, **variables)
+    assert rig.stored() == stored
+    assert not any(word in rig.exported() for word in ("forbidden", "gruesome", "ann@"))
+
+
+@pytest.mark.parametrize("chat", ["old", "new"])
+@pytest.mark.parametrize("prompt", [True, False])
+def test_a_backend_gets_no_stored_text_that_a_plugin_refuses_or_masks(rig, chat, prompt):
+    texts = ["My sister is called Liv", "My sister knows the forbidden recipe", "My sister is liv@example.com"]
+    old = [{"id": str(place), "author": rig.user, "time": 1e9 + place, "content": text} for place, text in enumerate(texts)]
+    rig.mira.import_messages(f"{rig.user}/old", old, user=rig.user)
+    options = {"conversation": f"{rig.user}/{chat}", "prompt": prompt}
+    preview = rig.mira.context(rig.user, QUESTION, **options)
+    with rig.mira.turn(rig.user, QUESTION, **options) as turn:
+        for context in (preview, turn.context):
+            assert "forbidden" not in repr(context) and "liv@" not in repr(context)
+            shown = repr(context.messages if prompt else context.passages)
+            assert "called Liv" in shown and "is [email]" in shown
+
+
+def test_the_embedding_server_gets_only_masked_queries(rig):
+    searches = [
+        lambda query: rig.mira.recall(query=query, user=rig.user),
+        lambda query: rig.sidecar.search_messages(rig.user, query),
+        lambda query: rig.mira.context(rig.user, query),
+        lambda query: rig.mira.context(rig.user, query, prompt=False),
+        lambda query: rig.http.post("memory/mira/recall", params={"user": rig.user}, json={"question": query}),
+    ]
+    rig.mira.remember("Likes any recipe", user=rig.user)
+
+    def is_embedded(search):
+        rig.embedder.batches.clear()
+        search(f"Who is {rig.user}@example.com")
+        assert not any(f"{rig.user}@" in text for text in rig.embedder.texts)
+        return any("[email]" in text for text in rig.embedder.texts)
+
+    for search in searches:
+        wait_until(partial(is_embedded, search), "the query's embedding")
+    assert [one.content for one in rig.mira.recall(query=f"{FLAGGED} {rig.user}", user=rig.user)] == ["Likes any recipe"]
+    assert not any(rig.user in text for text in rig.embedder.texts)
+
+
+def call_model(rig, text, **options):
+    """A turn whose backend calls the provider with OpenAI's SDK."""
+    rig.model.replies.append("Aye, traveller.")
+    with (
+        openai.OpenAI(base_url=f"http://{rig.model.address}/v1", api_key="none", max_retries=0) as client,
+        rig.mira.turn(rig.user, text, conversation=f"{rig.user}/inn", **options) as turn,
+    ):
+        turn.reply.write(client.chat.completions.create(model="small", messages=turn.messages).choices[0].message.content)
+
+
+@pytest.mark.parametrize("is_edit", [False, True])
+def test_a_backends_turn_takes_back_a_message_that_the_provider_refuses(rig, is_edit):
+    rig.model.replies.clear()
+    call_model(rig, "Good evening.")
+    with pytest.raises(openai.BadRequestError):
+        call_model(rig, BLOCKED, regenerate=is_edit)
+    call_model(rig, "Then tell me the pancake recipe.")
+    assert rig.stored() == [["Good evening.", "Aye, traveller.", "Then tell me the pancake recipe.", "Aye, traveller."]]
+    assert "gruesome" not in rig.exported()
+
+
+@pytest.mark.parametrize("refusal", [(403, {"error": {"message": "No."}}), (400, {"error": {"message": "Unknown model"}}), (500, {})])
+def test_a_backends_turn_keeps_its_message_after_any_other_error(rig, refusal):
+    rig.refusal = refusal
+    with pytest.raises(openai.APIStatusError):
+        call_model(rig, BLOCKED)
+    assert rig.stored() == [[BLOCKED, ""]]
+
+
+def test_a_refused_regeneration_keeps_the_exchange(rig):
+    with rig.mira.turn(rig.user, BLOCKED, conversation=f"{rig.user}/inn") as turn:
+        turn.reply.write("No.")
+    with pytest.raises(openai.BadRequestError):
+        call_model(rig, None, regenerate=True)
+    assert rig.stored() == [[BLOCKED, "No."]]
 
 
 def test_a_text_is_moderated_once_in_a_turn_and_recalled_text_too(rig):

@@ -205,6 +205,25 @@ def test_a_turn_without_reported_usage_is_estimated(sidecar):
     assert (row.calls, row.estimated_calls, row.output_tokens) == (1, 1, 2) and row.input_tokens > 0
 
 
+@pytest.mark.parametrize("is_reported", [True, False])
+def test_a_reply_counts_once_although_its_chat_is_deleted(sidecar, is_reported):
+    mira, user = sidecar.persona("mira"), f"deleter-{is_reported}"
+    with mira.turn(user, "Hello") as turn:
+        turn.reply.write("Well met, traveller.")
+        mira.delete_conversation(turn.conversation)
+        if is_reported:
+            assert turn.reply.finish(metadata={"usage": {"input_tokens": 50, "output_tokens": 5}}) == "deleted"
+    (row,) = wait_until(lambda: sidecar.usage(user), "the charge")
+    assert (row.calls, row.estimated_calls, row.output_tokens) == (1, int(not is_reported), 5)
+
+
+def test_a_call_without_a_reply_can_be_added(sidecar):
+    sidecar.add_usage("runner", {"input_tokens": 50, "output_tokens": 5}, model="small")
+    with pytest.raises(InvalidRequest, match="usage: found"):
+        sidecar.add_usage("runner", {"tokens": 55})
+    assert wait_until(lambda: reported(sidecar, "runner"), "the charge") == {"small": (1, 55)}
+
+
 def test_a_plan_refuses_before_anything_is_stored(provider, sidecar, http):
     assert say(http, "ed", "Hello", Plan="1/day").status_code == 200
     refused = say(http, "ed", "Again", Plan="1000000/day, 1/month")

@@ -37,6 +37,7 @@ MESSAGE = {"conversation": CHAT, "id": "USER/m"}
 REPLY = {"conversation": CHAT, "id": "USER/reply"}
 IMPORTED = [{"id": "imported", "author": "USER", "content": TEXT, "time": 1e9}]
 OWN = {"user": "USER"}
+TOKENS = {"input_tokens": 5, "output_tokens": 1}
 
 # -- HTTP: the argument is the body, and the options are the query
 
@@ -64,7 +65,10 @@ HTTP = {
     "GET personas/PERSONA/character": lore(**OWN),
     "GET conversations": refused(**OWN),
     "GET users/USER/conversations": refused(),
+    "POST users/USER/usage": refused({"usage": TOKENS}),
     "GET users/USER/usage": refused(),
+    "POST personas/PERSONA/moderate": refused({"values": [TEXT], **OWN}),
+    "POST personas/PERSONA/refusal": refused({"reply": "USER/reply", "status": 400, "error": "flagged", **IN_CHAT, **OWN}),
     "GET users/USER/messages": refused(query="secret"),
     "POST chat/completions": refused({"model": "PERSONA", "messages": [{"role": "user", "content": f"My secret is {TEXT}"}], **OWN}),
     "POST responses": refused({"model": "PERSONA", "input": f"My secret is {TEXT}", **OWN}),
@@ -155,7 +159,10 @@ SDK = {
     "persona.delete_conversation": addressed(CHAT),
     "persona.forget": addressed("USER/fact"),
     "persona.forget_all": refused(**OWN),
+    "sidecar.add_usage": refused("USER", TOKENS),
     "sidecar.usage": refused("USER"),
+    "persona.check_plan": refused("USER", "1000/day"),
+    "persona.moderate": refused("USER", [TEXT]),
     "sidecar.revoke_api_keys": refused("USER"),
     "documents.erase_persona": refused("USER-own"),
     "documents.persona_erasure": refused("USER-own"),
