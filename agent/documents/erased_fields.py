@@ -5,7 +5,7 @@ The note is a marker, so it replicates and outlasts a restart. It holds digests,
 
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.msgpack import Decoder, encode
 
@@ -17,29 +17,39 @@ from agent.documents.stored_names import MarkerPath
 FIELDS_MAX: Final = 100
 """Of one document. One is enough to recognize a stale copy."""
 DIGEST_BYTES: Final = 8
-_decode: Final = Decoder(dict[bytes, float]).decode
 
 
-def record(editor: Editor, paths: Iterable[FieldPath], now: float) -> None:
-    times = _times(editor.document) | {_digest(path): now for path in paths}
-    latest = sorted(times, key=times.__getitem__)[-FIELDS_MAX:]
+class Erased(NamedTuple):
+    time: float
+    is_named_after_user: bool
+    """Its path has the erased user's ID, as in `members.ann`."""
+
+
+_decode: Final = Decoder(dict[bytes, Erased]).decode
+
+
+def record(editor: Editor, user: str, paths: Iterable[FieldPath], now: float) -> None:
+    notes = _notes(editor.document) | {_digest(path): Erased(now, user in path) for path in paths}
+    latest = sorted(notes, key=notes.__getitem__)[-FIELDS_MAX:]
     editor.drop(editor.document.markers(MarkerPath.ERASED_FIELDS))
-    editor.mark(MarkerPath.ERASED_FIELDS, encode({digest: times[digest] for digest in latest}))
+    editor.mark(MarkerPath.ERASED_FIELDS, encode({digest: notes[digest] for digest in latest}))
 
 
-def any_in(document: Document, value: object, since: float) -> bool:
-    """Whether the value has a field that an erasure has changed since that time."""
-    erased = {digest for digest, erased_at in _times(document).items() if erased_at >= since}
-    return bool(erased) and any(_digest(path) in erased for path in _paths(value, ()))
+def found_in(document: Document, value: object) -> dict[FieldPath, Erased]:
+    """The value's fields that an erasure has changed."""
+    notes = _notes(document)
+    if not notes:
+        return {}
+    return {path: note for path in _paths(value, ()) if (note := notes.get(_digest(path)))}
 
 
-def _times(document: Document) -> dict[bytes, float]:
-    """By digest, the Unix time of a field's last erasure. Replicas that erase concurrently leave a marker each."""
-    times: dict[bytes, float] = {}
+def _notes(document: Document) -> dict[bytes, Erased]:
+    """By digest, a field's last erasure. Replicas that erase concurrently leave a marker each."""
+    notes: dict[bytes, Erased] = {}
     for marker in document.markers(MarkerPath.ERASED_FIELDS):
-        for digest, erased_at in _decode(marker.value).items():
-            times[digest] = max(erased_at, times.get(digest, 0.0))
-    return times
+        for digest, note in _decode(marker.value).items():
+            notes[digest] = max(note, notes.get(digest, note))
+    return notes
 
 
 def _digest(path: FieldPath) -> bytes:

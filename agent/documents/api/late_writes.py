@@ -110,8 +110,10 @@ class Fence:
         """The guard of a document's write. `value` is the body of a put or a patch, which may be a stale copy of a shared document."""
         self.check([subject] if subject else erased_owners(replica, key), replica)
         self.start.check_document(key, replica)
+        fields = erased_fields.found_in(replica.load(key), value) if value else {}
+        self.check({name for path, note in fields.items() if note.is_named_after_user for name in path}, replica)
         read_at = (self.start.for_erasures or self.start.for_erased_fields) / 1000
-        if not value or not read_at or not erased_fields.any_in(replica.load(key), value, read_at):
+        if not read_at or all(note.time < read_at for note in fields.values()):
             return
         is_for_returned_user = subject and erasure_state(replica, subject).done_at >= read_at
         if not is_for_returned_user:

@@ -323,6 +323,6 @@ class Eraser:
         store = self._replica.store
         is_plain = not any(key.collection in extension.collections for extension in store.extensions)
         if is_plain and not owns(self._replica, self._subject, key):
-            erased_fields.record(editor, {entry.path for entry in entries}, store.environment.wall_time())
+            erased_fields.record(editor, self._subject, {entry.path for entry in entries}, store.environment.wall_time())
         for extension in store.extensions:
             extension.on_erased(editor, key, entries, self._cutoff.time)

@@ -115,6 +115,26 @@ def test_a_stale_copy_that_another_handle_saves_restores_no_erased_value(sidecar
     assert inn().get().value == {"sign": "Boar", "open": True, "guest": "Oak Street"}
 
 
+@pytest.mark.parametrize("method", ["put", "patch"])
+def test_a_field_with_an_erased_users_name_stays_erased_after_another_read(sidecar, method):
+    user = f"vic-{method}"
+
+    def guild():
+        return sidecar.documents.document("named-guilds", method)
+
+    guild().patch({"members": {"kim": "Oak Street"}}, subject="kim")
+    guild().patch({"members": {user: "Elm Street"}}, subject=user)
+    stale = guild().get().value
+    erase(sidecar, user)
+    assert guild().get().value == {"members": {"kim": "Oak Street"}}
+    with refused():
+        getattr(guild(), method)(stale, subject="kim")
+    guild().patch({"members": {"lou": "Ash Street", user: None}})
+    sidecar.documents.readmit(user)
+    guild().patch({"members": {user: "Fir Street"}}, subject=user)
+    assert guild().get().value == {"members": {"kim": "Oak Street", "lou": "Ash Street", user: "Fir Street"}}
+
+
 def test_a_watched_state_can_be_saved_after_an_erasure_but_not_the_copy_of_an_earlier_get(sidecar):
     guild = sidecar.documents.document("watched-guilds", "red")
     guild.update(Update().add("members", "una"), subject="una")
