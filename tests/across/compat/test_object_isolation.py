@@ -71,6 +71,13 @@ def wait_for(pod, key, value):
     wait_until(lambda: pod.value(key) == value, f"{key} to be {value}")
 
 
+def test_agents_keep_the_plain_names_until_the_time_that_redis_has():
+    with Pods(has_redis=True) as pods:
+        pods.redis.cli("SET", "pf:end", str(int(time.time() + 3600) * 1000))
+        pods.start(CURRENT, "a.prod").put("rows/early", b"1")
+        wait_until(lambda: pods.redis.cli("EXISTS", "pf:o:rows:{early}") == 1, "the plain name")
+
+
 @pytest.mark.parametrize("has_redis", [True, False], ids=["redis", "peers"])
 def test_a_rolling_upgrade_keeps_objects_and_then_separates_them(release, has_redis):
     with Pods(has_redis) as pods:

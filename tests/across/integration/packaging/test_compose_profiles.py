@@ -177,7 +177,9 @@ def test_two_rabbitmq_nodes(services, tmp_path):
         wait_for_nodes(stack, "rabbit@rabbitmq", "rabbit@rabbitmq-2")
         message = json.dumps({"conversation": "inn", "author": "ann", "content": SENTENCE})
         post = ["curl", "--silent", "--fail", "--json", message, "http://127.0.0.1:15030/v1/personas/mira/messages"]
-        wait_until(lambda: stack.said("eu-1-agent", *post), "the agent", interval_s=1)
+        bootstrap = ["curl", "--silent", "--fail", "--json", "{}", "http://127.0.0.1:15030/v1/replicas"]  # the other regions do not run
+        wait_until(lambda: stack.said("eu-1-agent", *bootstrap), "the agent", interval_s=1)
+        wait_until(lambda: stack.said("eu-1-agent", *post), "the message", interval_s=1)
         wait_until(lambda: SENTENCE in peek(stack, "changes"), "the change event", interval_s=1)
         wait_until(lambda: "POST /v1/personas/" in peek(stack, "audit"), "the audit record", interval_s=1)
 
