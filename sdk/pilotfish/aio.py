@@ -158,8 +158,8 @@ class AsyncSidecar:
         response = await self.documents.request("GET", f"/v1/users/{segment(user)}/usage", query)
         return list(map(Usage.of, response["usage"]))
 
-    async def add_usage(self, user: str, usage: Mapping[str, Any], *, model: str = "") -> None:
-        """Count a model call that is no turn, such as a framework's run. `usage` is as the provider reports it."""
+    async def add_usage(self, user: str, usage: object, *, model: str = "") -> None:
+        """Count a model call that is no turn, such as a framework's run. `usage` is its mapping or object of token counts."""
         await add_usage(self._api, user, usage, model)
 
     # -- coordination

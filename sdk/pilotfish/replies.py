@@ -164,7 +164,7 @@ class ReplyWriter:
             return
         with suppress(SidecarError):  # the agent then interrupts the reply itself
             await self._end("interrupted", None, None, patience_s=0.0)
-            if self._reports is not None and not (self.text or self.parts):
+            if self._reports is not None:
                 await self._reports.report_error(self.id, error)
 
     def _begin_write(self) -> None:

@@ -10,7 +10,18 @@ from pilotfish.errors import SidecarError
 from pilotfish.usage import add_usage
 
 ERROR_LENGTH_MAX: Final = 4096
+CAUSES_MAX: Final = 8
 _log: Final = logging.getLogger("pilotfish")
+
+
+def _client_error(error: BaseException | None, depth: int = CAUSES_MAX) -> Any:
+    """The innermost error with a status of 4xx, or None. The providers' SDKs give theirs a `status_code` and a `body`."""
+    if error is None or not depth:
+        return None
+    for cause in error.exceptions if isinstance(error, BaseExceptionGroup) else [error.__cause__]:
+        if (found := _client_error(cause, depth - 1)) is not None:
+            return found
+    return error if getattr(error, "status_code", None) in range(400, 500) else None
 
 
 class ReplyReports:
@@ -32,13 +43,13 @@ class ReplyReports:
             _log.warning("the usage of a deleted reply may not be recorded: %s", error)
 
     async def report_error(self, reply: str, error: BaseException | None) -> None:
-        """The agent decides whether it is a refusal. The providers' SDKs give their errors a `status_code` and a `body`."""
-        status = getattr(error, "status_code", None)
-        if not isinstance(status, int) or not 400 <= status < 500:
+        """The agent decides whether it is a refusal of the prompt's content."""
+        cause = _client_error(error)
+        if cause is None:
             return
-        text = f"{error} {getattr(error, 'body', '')}"[:ERROR_LENGTH_MAX]
-        body = {"user": self._user, "conversation": self._conversation, "reply": reply, "status": status, "error": text}
+        text = f"{cause} {getattr(cause, 'body', '')}"[:ERROR_LENGTH_MAX]
+        body = {"user": self._user, "conversation": self._conversation, "reply": reply, "status": cause.status_code, "error": text}
         try:
             await self._documents.request("POST", self._refusal_path, {}, body)
         except SidecarError as failure:
-            _log.warning("a message that the model may have refused stays in its chat: %s", failure)
+            _log.warning("a message that the model may have refused stays in later prompts: %s", failure)

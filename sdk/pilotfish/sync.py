@@ -166,8 +166,8 @@ class Sidecar(SidecarBase):
         """The tokens that the user's turns have cost, for each period and model. `month` selects one, such as `2026-03`."""
         return self._portal.run(self.asynchronous.usage(user, by=by, month=month))
 
-    def add_usage(self, user: str, usage: Mapping[str, Any], *, model: str = "") -> None:
-        """Count a model call that is no turn, such as a framework's run. `usage` is as the provider reports it."""
+    def add_usage(self, user: str, usage: object, *, model: str = "") -> None:
+        """Count a model call that is no turn, such as a framework's run. `usage` is its mapping or object of token counts."""
         self._portal.run(self.asynchronous.add_usage(user, usage, model=model))
 
     def lock(self, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None) -> Lock:

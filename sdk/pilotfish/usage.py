@@ -25,8 +25,10 @@ class Usage:
         return cls(*(item[field.name] for field in fields(cls)))
 
 
-async def add_usage(transport: Transport, user: str, usage: Mapping[str, Any], model: str, started_at: float | None = None) -> None:
+async def add_usage(transport: Transport, user: str, usage: object, model: str, started_at: float | None = None) -> None:
     """A second attempt could count twice, so there is none after an unknown outcome."""
-    body = json_body({"usage": dict(usage), "model": model})
+    reported = usage if isinstance(usage, Mapping) else vars(usage)
+    counts = {name: count for name, count in reported.items() if isinstance(count, int)}
+    body = json_body({"usage": counts, "model": model})
     call = Call("POST", f"/v1/users/{segment(user)}/usage", {}, {"Content-Type": "application/json"}, body, started=started_at)
     await transport.ask(call, None, again=False)

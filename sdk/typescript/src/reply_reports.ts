@@ -5,6 +5,7 @@ import { SidecarError } from "./errors.js";
 import type { Call, Transport } from "./transport.js";
 
 const ERROR_LENGTH_MAX = 4096;
+const CAUSES_MAX = 8;
 
 /** The providers' SDKs give their errors a `status`, and the AI SDK gives them a `statusCode`. */
 interface ModelError {
@@ -13,6 +14,17 @@ interface ModelError {
   message?: unknown;
   code?: unknown;
   responseBody?: unknown;
+  cause?: unknown;
+}
+
+/** The innermost error with a status of 4xx, as the agent takes it. */
+function clientError(error: unknown, depth = CAUSES_MAX): { status: number; error: string } | undefined {
+  if (!error || !depth || error instanceof SidecarError) return undefined;
+  const { statusCode, status = statusCode, message, code, responseBody, cause } = error as ModelError;
+  const inner = clientError(cause, depth - 1);
+  if (inner || typeof status !== "number" || status < 400 || status >= 500) return inner;
+  const text = [message, code, responseBody].filter((part) => typeof part === "string").join(" ");
+  return { status, error: text.slice(0, ERROR_LENGTH_MAX) };
 }
 
 /** A second attempt could count twice, so there is none after an unknown outcome. */
@@ -40,16 +52,14 @@ export class ReplyReports {
     }
   }
 
-  /** The agent decides whether it is a refusal of the user's message. */
+  /** The agent decides whether it is a refusal of the prompt's content. */
   async reportError(error: unknown): Promise<void> {
-    const { statusCode, status = statusCode, message, code, responseBody } = (error ?? {}) as ModelError;
-    if (error instanceof SidecarError || typeof status !== "number" || status < 400 || status >= 500) return;
-    const text = [message, code, responseBody].filter((part) => typeof part === "string").join(" ");
-    const json = { ...this.exchange, status, error: text.slice(0, ERROR_LENGTH_MAX) };
+    const cause = clientError(error);
+    if (!cause) return;
     try {
-      await this.transport.json({ method: "POST", path: this.refusalPath, json });
+      await this.transport.json({ method: "POST", path: this.refusalPath, json: { ...this.exchange, ...cause } });
     } catch (failure) {
-      console.warn("pilotfish: a message that the model may have refused stays in its chat", failure);
+      console.warn("pilotfish: a message that the model may have refused stays in later prompts", failure);
     }
   }
 }

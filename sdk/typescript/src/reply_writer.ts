@@ -306,11 +306,11 @@ export class ReplyWriter {
 
   /**
    * End the message with what it has so far, such as when the model has failed. An empty regeneration is removed.
-   * Pass the model's `error`: if the provider has refused the content, the user's message is removed too.
+   * Pass the model's `error`: if the provider has refused the content, later prompts leave out the user's message.
    */
   async interrupt({ error, ...outcome }: Outcome & { error?: unknown } = {}): Promise<ReplyStatus> {
     const status = await this.#sender.end("interrupted", this.#withRecord(outcome));
-    if (!this.text && !this.#sender.pieces.length) await this.#reports?.reportError(error);
+    await this.#reports?.reportError(error);
     return status;
   }
 

@@ -1,12 +1,15 @@
 """Serves two steps that the completions endpoint takes itself, for a backend that calls the model: moderation, and a refusal."""
 
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
 from agent.roleplay.chat import rules
-from agent.roleplay.chat.completions.refusals import Refusals, names_content
-from agent.roleplay.chat.personas.model import Content, Name
+from agent.roleplay.chat.completions.refusals import TAIL_MESSAGES, names_content
+from agent.roleplay.chat.conversations import lines, quoting
+from agent.roleplay.chat.conversations.stored_message import INTERRUPTED, StoredMessage
+from agent.roleplay.chat.personas.model import Content, MessageEdit, Name
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
@@ -35,14 +38,15 @@ class ModelError(Struct, frozen=True, forbid_unknown_fields=True):
     user: Name
     conversation: Name
     reply: Name
-    """The ID of the reply that has ended without output."""
+    """The ID of the reply that has failed."""
     status: int
     error: Content
     """The provider's message or response."""
 
 
-class Withdrawal(Struct, frozen=True):
-    withdrawn: bool
+class SetAside(Struct, frozen=True):
+    messages: list[str]
+    """The IDs of those that later prompts leave out."""
 
 
 async def _moderate(steps: Steps, call: Call, answers: ToolAnswers) -> ModeratedAnswers:
@@ -52,12 +56,29 @@ async def _moderate(steps: Steps, call: Call, answers: ToolAnswers) -> Moderated
     return ModeratedAnswers(result["response"])
 
 
-async def _withdraw(steps: Steps, call: Call, failure: ModelError) -> Withdrawal:
-    """The error may be of any call that the backend has made, so its status alone is no evidence."""
+def _unaccepted(messages: list[StoredMessage], user: str) -> Iterator[StoredMessage]:
+    """The last of these that no model has answered: the user's own, and tools' results."""
+    for message in reversed(messages):
+        if message.author == user or lines.role_of(message, user) == lines.TOOL:
+            yield message
+        elif message.content or message.parts:
+            if message.parts and message.status == INTERRUPTED:
+                yield message
+            return
+
+
+async def _set_aside(steps: Steps, call: Call, failure: ModelError) -> SetAside:
+    """Nothing is deleted, since the cause may be other text in the prompt, or another call that the backend has made."""
     if not names_content(failure.status, failure.error.encode()):
-        return Withdrawal(withdrawn=False)
-    refusals = Refusals(PersonaCalls(steps.routes, persona_name(call), b"", call.plan.timeout_s), failure.user)
-    return Withdrawal(await refusals.withdraw_exchange(failure.conversation, failure.reply))
+        return SetAside([])
+    calls = PersonaCalls(steps.routes, persona_name(call), b"", call.plan.timeout_s)
+    tail = await calls.history(failure.conversation, TAIL_MESSAGES)
+    end = next((place + 1 for place, message in enumerate(tail) if message.id == failure.reply), 0)
+    suspects = list(_unaccepted(tail[:end], failure.user))
+    for message in suspects:
+        metadata = quoting.marked(message.metadata or {}, str(message.content), "") | {lines.REFUSED: True}
+        await calls.call("conversations.edit_message", MessageEdit(metadata=metadata), conversation=failure.conversation, id=message.id)
+    return SetAside([message.id for message in suspects])
 
 
 API: Final = typed_api(
@@ -73,10 +94,10 @@ API: Final = typed_api(
     Endpoint(
         "POST",
         "personas/{name}/refusal",
-        _withdraw,
-        summary="Report a model's error, and remove the user's message if the provider has refused its content",
+        _set_aside,
+        summary="Report a model's error, and keep content that the provider has refused out of later prompts",
         body=ModelError,
-        response=Withdrawal,
+        response=SetAside,
         access=rules.write_persona,
     ),
     name="The persona's name",

@@ -131,18 +131,6 @@ class Refusals:
         with suppress(ApiError):
             await self._calls.put_document(self._name, _Record(fingerprints[-KEPT_MAX:]))
 
-    async def withdraw_exchange(self, conversation: str, reply_id: str) -> bool:
-        """Remove an empty reply, and the user's message that it answers. False if it is no such reply. Raises ApiError."""
-        reply = await self._calls.message(conversation, reply_id)
-        if reply is None or not reply.reply_to or reply.content or reply.parts or len(reply.versions()) > 1:
-            return False
-        question = await self._calls.message(conversation, reply.reply_to)
-        if question is None or question.author != self._user:
-            return False
-        await self._calls.delete_version(conversation, reply.id, reply.selected_id, or_message=True)
-        await self._remove(conversation, [question.content])
-        return await self._calls.message(conversation, question.id) != question
-
     async def _remove_results(self, conversation: str, messages: list[Payload]) -> None:
         """Later prompts then leave out the tools' calls too."""
         call_ids = [message.get("tool_call_id") for message in takewhile(lambda message: message["role"] == TOOL, reversed(messages))]

@@ -14,6 +14,8 @@ from agent.roleplay.chat.scoring.fingerprints import without_reasoning
 USER: Final = "user"
 ASSISTANT: Final = "assistant"
 TOOL: Final = "tool"
+REFUSED: Final = "refused"
+"""The metadata key of a message that is set aside because a provider has refused its prompt."""
 ATTACHED_BYTES_MAX: Final = 1024 * 1024
 """Beyond this many bytes of later attachments, a message has only its text."""
 _PART_TYPES: Final = frozenset({"text", "image_url", "input_audio", "file"})
@@ -66,6 +68,12 @@ def line_of(message: StoredMessage, user: str) -> Line | None:
     if extra is None and (role == TOOL or not text.strip()):
         return None
     return Line(message.id, message.author, role, text, message.author_name or "", extra)
+
+
+def question_of(message: StoredMessage, user: str) -> Line | None:
+    """The line that a turn answers. The user may try a refused message again."""
+    is_refused = (message.metadata or {}).get(REFUSED) is True
+    return line_of(replace(message, metadata={}) if is_refused else message, user)
 
 
 def _hides_text(payload: Payload) -> bool:

@@ -177,7 +177,7 @@ class _Beginning:
         if summary is not None and summary.time > place.earlier[-1].time:
             summary = None
         is_sent = self._request.question is not None
-        question = None if is_sent or place.question is None else lines.line_of(place.question, user)
+        question = None if is_sent or place.question is None else lines.question_of(place.question, user)
         self.recent = Recent(lines.latest_lines(place.earlier, user, self._history.size), question, summary)
 
     # -- from a backend's question

@@ -17,7 +17,7 @@ export interface GeneratedTurn {
   messages: UIMessage[];
   /** Fires when any device stops the reply. */
   abortSignal: AbortSignal;
-  /** For `streamText`, since its stream hides the model's error. A message whose content the provider refuses is then removed. */
+  /** For `streamText`, since its stream hides the model's error. Later prompts then leave out what the provider has refused. */
   onError: (event: { error: unknown }) => void;
 }
 
@@ -162,7 +162,7 @@ async function storeMessage(route: Route, chat: string, message: UIMessage): Pro
 /** Of two devices that answer the same tool call, only the first can reopen the reply. */
 async function reopen(persona: Persona, chat: string, reply: Message): Promise<ReplyWriter> {
   const writer = await persona.continueMessage(chat, reply.id);
-  writer.metadata = { ...reply.metadata, usage: undefined }; // that has been charged
+  writer.metadata = { ...reply.metadata, usage: undefined, refused: undefined }; // those belong to its earlier run
   if (writer.parts.length === (reply.parts?.length ?? 0)) return writer;
   await writer.finish();
   throw outdated();
@@ -239,7 +239,8 @@ async function run(route: Route, chat: string, turn: Turn, send: (chunk: UIMessa
   }
   send({ type: "start", messageId: writer.id });
   try {
-    const messages = (await Promise.all(history.map((message) => toUIMessage(persona, message)))).filter(saysAnything);
+    const accepted = history.filter((message) => message.metadata?.refused !== true || message === history.at(-1));
+    const messages = (await Promise.all(accepted.map((message) => toUIMessage(persona, message)))).filter(saysAnything);
     recorder.messages = messages;
     const prompt = async (options: PromptOptions = {}) => {
       const [assembled, context] = await promptFor({ persona, user, chat, messages }, options);

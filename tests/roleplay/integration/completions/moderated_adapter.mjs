@@ -65,13 +65,14 @@ const cases = {
   },
 
   async refusal() {
-    const failure = (statusCode, responseBody) => new APICallError({ message: "Failed", url: "", requestBodyValues: {}, statusCode, responseBody });
-    const { send } = backend(({ prompt }) => {
-      if (JSON.stringify(prompt).includes("gruesome")) throw failure(400, '{"error": {"code": "content_filter"}}');
-      if (prompt.at(-1).content.at(-1).text.endsWith("Fail, please.")) throw failure(500, "{}");
-      return TEXT;
-    });
-    for (const words of ["Fail, please.", "Tell me the gruesome recipe.", "Go on"]) await send(text(words));
+    const responseBody = '{"error": {"code": "content_filter"}}';
+    function answer({ prompt }) {
+      const isRefused = JSON.stringify(prompt).includes("gruesome");
+      if (isRefused) throw new APICallError({ message: "Failed", url: "", requestBodyValues: {}, statusCode: 400, responseBody });
+      return prompt.at(-1).content.at(-1).text.endsWith("Search") ? calling(callOf("search")) : TEXT;
+    }
+    const { send } = backend(answer, { tools: { search: { inputSchema, execute: () => "A gruesome result" } } });
+    for (const words of ["Tell me the gruesome recipe.", "Go on", "Search", "Go on"]) await send(text(words));
   },
 
   async answers() {

@@ -163,7 +163,7 @@ def test_a_refused_quote_costs_the_prompt_nothing_else(rig, ending):
     ("case", "stored"),
     [
         ("picture", [["I am [email]", "Aye."]]),
-        ("refusal", [["Fail, please.", "", "Go on", "Aye."]]),
+        ("refusal", [[BLOCKED, "", "Go on", "Aye.", "Search", "", "Go on", "Aye."]]),
         ("answers", [["Ask me", "Aye."]]),
         ("stops", [["Roll", ""]]),
         ("deletion", []),
@@ -175,7 +175,7 @@ def test_the_typescript_sdk_moderates_and_charges(rig, application, case, stored
     variables = {"PILOTFISH_API": rig.http.base_url.netloc.decode(), "BROWSER_URL": rig.browser_url, "CHAT_USER": rig.user, "CASE": case}
     node(application, "--input-type=module", "--eval", code, **variables)
     assert rig.stored() == stored
-    assert not any(word in rig.exported() for word in ("forbidden", "gruesome", "ann@"))
+    assert not any(word in rig.exported() for word in ("forbidden", "ann@"))
 
 
 @pytest.mark.parametrize("chat", ["old", "new"])
@@ -225,15 +225,32 @@ def call_model(rig, text, **options):
         turn.reply.write(client.chat.completions.create(model="small", messages=turn.messages).choices[0].message.content)
 
 
-@pytest.mark.parametrize("is_edit", [False, True])
-def test_a_backends_turn_takes_back_a_message_that_the_provider_refuses(rig, is_edit):
+def set_aside(rig):
+    return [one.content for one in rig.mira.history(f"{rig.user}/inn") if one.metadata.get("refused")]
+
+
+@pytest.mark.parametrize("case", ["first", "later", "edit", "unanswered"])
+def test_a_backends_turn_sets_aside_what_the_provider_refuses(rig, case):
     rig.model.replies.clear()
-    call_model(rig, "Good evening.")
+    if case != "first":
+        call_model(rig, "Good evening.")
+    if case == "unanswered":
+        rig.mira.add_message(f"{rig.user}/inn", rig.user, BLOCKED)
     with pytest.raises(openai.BadRequestError):
-        call_model(rig, BLOCKED, regenerate=is_edit)
+        call_model(rig, "Well?" if case == "unanswered" else BLOCKED, regenerate=case == "edit")
     call_model(rig, "Then tell me the pancake recipe.")
-    assert rig.stored() == [["Good evening.", "Aye, traveller.", "Then tell me the pancake recipe.", "Aye, traveller."]]
-    assert "gruesome" not in rig.exported()
+    assert ("Good evening." in rig.prompts[-1]) == (case in ("later", "unanswered"))
+    assert set_aside(rig) == ([BLOCKED, "Well?"] if case == "unanswered" else [BLOCKED])
+    assert "gruesome" not in repr(rig.mira.context(rig.user, "Tell me the recipe."))
+
+
+def test_a_refusal_counts_inside_another_error_and_its_message_can_be_tried_again(rig):
+    refusal = openai.BadRequestError("Filtered", response=httpx.Response(400, request=httpx.Request("POST", "/")), body=CONTENT_FILTER[1])
+    with pytest.raises(RuntimeError), rig.mira.turn(rig.user, "Good evening.", conversation=f"{rig.user}/inn"):
+        raise RuntimeError from ExceptionGroup("tasks", [refusal])
+    assert set_aside(rig) == ["Good evening."]
+    with rig.mira.turn(rig.user, conversation=f"{rig.user}/inn", regenerate=True) as turn:
+        assert turn.messages[-1]["content"] == "Good evening."
 
 
 @pytest.mark.parametrize("refusal", [(403, {"error": {"message": "No."}}), (400, {"error": {"message": "Unknown model"}}), (500, {})])
@@ -241,7 +258,7 @@ def test_a_backends_turn_keeps_its_message_after_any_other_error(rig, refusal):
     rig.refusal = refusal
     with pytest.raises(openai.APIStatusError):
         call_model(rig, BLOCKED)
-    assert rig.stored() == [[BLOCKED, ""]]
+    assert (rig.stored(), set_aside(rig)) == ([[BLOCKED, ""]], [])
 
 
 def test_a_refused_regeneration_keeps_the_exchange(rig):
@@ -249,7 +266,7 @@ def test_a_refused_regeneration_keeps_the_exchange(rig):
         turn.reply.write("No.")
     with pytest.raises(openai.BadRequestError):
         call_model(rig, None, regenerate=True)
-    assert rig.stored() == [[BLOCKED, "No."]]
+    assert (rig.stored(), set_aside(rig)) == ([[BLOCKED, "No."]], [])
 
 
 def test_a_text_is_moderated_once_in_a_turn_and_recalled_text_too(rig):

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from random import Random
 
+import agents
 import httpx
 import openai
 import pytest
@@ -218,7 +219,7 @@ def test_a_reply_counts_once_although_its_chat_is_deleted(sidecar, is_reported):
 
 
 def test_a_call_without_a_reply_can_be_added(sidecar):
-    sidecar.add_usage("runner", {"input_tokens": 50, "output_tokens": 5}, model="small")
+    sidecar.add_usage("runner", agents.Usage(input_tokens=50, output_tokens=5), model="small")
     with pytest.raises(InvalidRequest, match="usage: found"):
         sidecar.add_usage("runner", {"tokens": 55})
     assert wait_until(lambda: reported(sidecar, "runner"), "the charge") == {"small": (1, 55)}
