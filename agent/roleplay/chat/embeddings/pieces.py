@@ -20,4 +20,4 @@ def pieces_of(text: str) -> list[str]:
         else:
             pieces.append(sentence)
     del pieces[PIECES_MAX // 2 : -PIECES_MAX // 2]
-    return [" ".join(piece.split()) for piece in pieces]
+    return [" ".join(piece.split())[:PIECE_BYTES] for piece in pieces]  # a sentence may end in any amount of punctuation

@@ -192,7 +192,7 @@ class Agent:
         context = SimpleNamespace(settings=settings, agent_id=self.name, log=self.log, loop=self.world.loop, refuse_to_run=self.log.error)
         context.memory = SimpleNamespace(tables={})
         context.path = SimpleNamespace(plugins=SimpleNamespace(prompt_hooks=()))
-        context.get, context.require, context.provide = provided.get, provided.__getitem__, provided.__setitem__
+        context.get, context.require, context.provide = provided.get, provided.__getitem__, provided.setdefault
         documents, cells = DocumentsFeature(context), CellsFeature(context)
         cells.reconfigure(settings)
         for feature in (documents, ChatFeature(context), cells):

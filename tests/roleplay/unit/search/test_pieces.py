@@ -1,11 +1,12 @@
 """Every text is cut into pieces that a small model can read."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from agent.roleplay.chat.embeddings.pieces import PIECES_MAX, pieces_of
 
 
+@example("*", 3000)
 @given(st.text("ab 竜.?\n*", max_size=60), st.sampled_from([1, 20, 3000]))
 def test_pieces_are_short_and_lose_no_letter_of_a_short_text(text, repeats):
     pieces = pieces_of(text * repeats)
