@@ -338,6 +338,8 @@ def test_responses_match_the_openapi_description(store):
         "post turns": {"user": "ann", "question": "text", "bytes": 1000},
         "post summary": {"conversation": "x", "before": "x", "bytes": 1000},
         "put character": {"prompt": "text"},
+        "post moderate": {"user": "ann", "values": ["text"]},
+        "post refusal": {"user": "ann", "conversation": "x", "reply": "x", "status": 400, "error": "flagged"},
         "post forget": {"user": "ann"},
         "post emotions": {"changes": {"joy": 1}},
         "post relationships": {"user": "ann", "changes": {"trust": 1}},
@@ -348,12 +350,12 @@ def test_responses_match_the_openapi_description(store):
         "put conversations": {"metadata": {"title": "x"}},
         "patch conversations": {"metadata": {"pinned": True}},
     }
+    queries = {"character": "user=ann", "moderate": "", "refusal": ""}
     for method in ("post", "put", "patch", "get", "delete"):
         for path, operations in description["paths"].items():
             if method in operations and path.split("/")[2] in ("documents", "queries", "personas", "conversations", "subjects", "replicas"):
-                target = path[4:].format(collection="x", id="x", name="x") + (
-                    "?user=ann" if path.endswith("/character") else "?conversation=x&id=x&user=ann"
-                )
+                query = queries.get(path.split("/")[-1], "conversation=x&id=x&user=ann")
+                target = f"{path[4:].format(collection='x', id='x', name='x')}?{query}"
                 status, body = store.call(method.upper(), target, bodies.get(f"{method} {path.split('/')[-1]}"))
                 assert status == (404 if "replicas/" in path or "erasure" in path else 200), (path, body)
                 schema = operations[method]["responses"][str(status)]["content"]["application/json"]["schema"]
