@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from agent.database.postgres import wire
 from agent.database.sql.errors import CONNECTION_FAILURE, SqlError
+from agent.runtime.compiled import mypyc_attr
 
 _DATA_ROW: Final = ord("D")
 _COPY_DATA: Final = ord("d")
@@ -23,6 +24,7 @@ _BEGIN: Final = wire.message(b"P", b"\0BEGIN\0\0\0") + wire.message(b"B", bytes(
 _CONTROL_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Receiver:
     """Where a connection streams replies."""
 

@@ -62,8 +62,8 @@ def test_imports_point_down() -> None:
 def compiled() -> list[Path]:
     """The modules that `setup.py` compiles with mypyc."""
     tree = ast.parse((ROOT / "setup.py").read_text(encoding="utf-8"))
-    named = {node.targets[0].id: node.value for node in tree.body if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name)}
-    lists: list[tuple[str, ...]] = [eval(ast.unparse(named[name])) for name in ("REQUESTS", "CONSENSUS", "DOCUMENTS", "OBJECTS")]
+    tuples = [ast.unparse(node.value) for node in tree.body if isinstance(node, ast.Assign) and isinstance(node.value, ast.Tuple)]
+    lists: list[tuple[str, ...]] = [eval(source) for source in tuples if "agent/" in source]
     found = {pattern: list(ROOT.glob(pattern)) for patterns in lists for pattern in patterns}
     assert all(found.values()), [pattern for pattern, paths in found.items() if not paths]
     return [path for paths in found.values() for path in paths]
