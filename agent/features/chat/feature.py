@@ -15,9 +15,9 @@ from agent.proxy.plugins.prompt_screen import PromptScreen
 from agent.roleplay.chat import endpoints
 from agent.roleplay.chat.characters import api as characters
 from agent.roleplay.chat.characters.catalog import Catalog, Character, load_character
-from agent.roleplay.chat.completions import backend_steps
 from agent.roleplay.chat.completions_config import CompletionsConfig
 from agent.roleplay.chat.model_server import ModelServer
+from agent.roleplay.chat.pipeline import backend_steps
 from agent.roleplay.chat.pipeline.moderation import Moderation
 from agent.roleplay.chat.pipeline.new_messages import NewMessages
 from agent.roleplay.chat.pipeline.routes import PromptRoutes

@@ -15,10 +15,11 @@ from cachetools import FIFOCache
 from msgspec.json import encode
 
 from agent.roleplay.chat.characters.catalog import Character
-from agent.roleplay.chat.completions import refusals, relay
+from agent.roleplay.chat.completions import relay
 from agent.roleplay.chat.completions.request import CompletionRequest
 from agent.roleplay.chat.completions.turn import Turn
 from agent.roleplay.chat.model_server import ChatCall, ModelServer
+from agent.roleplay.chat.pipeline import provider_errors
 from agent.roleplay.chat.prompts.assemble import Draft
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN, Window
 from agent.roleplay.chat.turns.model import BACKGROUND
@@ -134,7 +135,7 @@ class ModelCaller:
                 may_stream = turn.request.is_streamed or turn.request.codec is None
                 is_stream = status == 200 and may_stream and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
-                if refusals.refuses_content(400 if status == 200 and _ERROR_FIRST.match(body) else status, body):
+                if provider_errors.refuses_content(400 if status == 200 and _ERROR_FIRST.match(body) else status, body):
                     if await attempt.try_without_recall():
                         continue
                     turn.is_refused, turn.may_cost = True, False

@@ -13,12 +13,12 @@ from msgspec.json import encode
 
 from agent.documents.search.words import sentences_of
 from agent.roleplay.chat.completions.model_output import ModelOutput
-from agent.roleplay.chat.completions.refusals import anyone_refuses
 from agent.roleplay.chat.conversations.lines import USER
 from agent.roleplay.chat.model_server import ModelServer
 from agent.roleplay.chat.personas.context_model import Line
 from agent.roleplay.chat.personas.model import GENERATED_BY, USAGE
 from agent.roleplay.chat.personas.summary_model import SummaryStep, SummaryWork
+from agent.roleplay.chat.pipeline.provider_errors import anyone_refuses
 from agent.roleplay.chat.prompts.assemble import Draft
 from agent.roleplay.chat.prompts.quotes import one_line, plain_name
 from agent.roleplay.chat.prompts.window import BYTES_PER_TOKEN

@@ -59,7 +59,7 @@ def test_a_sidecar_imports_what_it_runs_before_it_is_ready(config, unused):
             assert agent.call("/healthz")[0] == 200
     ready_at = next(number for number, line in enumerate(agent.stderr) if '"event":"ready"' in line.replace(" ", ""))
     at_start, later = imported(agent.stderr[:ready_at]), imported(agent.stderr[ready_at:])
-    assert "agent.proxy.pipeline" in at_start
+    assert "agent.app.agent" in at_start
     assert at_start.intersection(unused) == set()
     assert {name for name in later if name.startswith(("agent.", "pilotfish"))} == set()
 

@@ -6,16 +6,19 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 
 from agent.roleplay.chat import rules
-from agent.roleplay.chat.completions.refusals import TAIL_MESSAGES, names_content
 from agent.roleplay.chat.conversations import lines, quoting
 from agent.roleplay.chat.conversations.stored_message import INTERRUPTED, StoredMessage
 from agent.roleplay.chat.personas.model import Content, MessageEdit, Name
 from agent.roleplay.chat.personas.request_names import persona_name
 from agent.roleplay.chat.pipeline.moderation import Moderation
+from agent.roleplay.chat.pipeline.provider_errors import names_content
 from agent.roleplay.chat.turns.calls import PersonaCalls, RouteCaller
 from agent.runtime.api.call import Call
 from agent.runtime.api.declaration import Endpoint
 from agent.runtime.api.typed import typed_api
+
+TAIL_MESSAGES: Final = 16
+"""How far back a failed reply, and the messages before it, are looked for."""
 
 
 class Steps(NamedTuple):
