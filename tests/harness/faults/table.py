@@ -190,8 +190,8 @@ DISK = (
         "A SQLite replica's syncs hang",
         LocalDisks,
         documents.hung_replica,
-        cut_off="eu-2 |.* bounded",
-        cause="disk|eu-2",
+        cut_off="eu-2 |.* (bounded|strong)",  # a strong write needs a second replica
+        cause="disk|eu-2|second replica",
         report=Report("eu-2", "disk", "PilotfishDocumentsStorageFailing"),
     ),
     cell(EMPTY, "A SQLite replica restarts without its file", LocalDisks, documents.empty_replica, cut_off="eu-2 "),
