@@ -135,7 +135,8 @@ class ModelCaller:
                 may_stream = turn.request.is_streamed or turn.request.codec is None
                 is_stream = status == 200 and may_stream and await relay.has_events(response)
                 body = await (relay.read_start(response, turn) if is_stream else response.read())
-                if provider_errors.refuses_content(400 if status == 200 and _ERROR_FIRST.match(body) else status, body):
+                is_error_in_success = status == 200 and _ERROR_FIRST.match(body) is not None
+                if provider_errors.refuses_content(400 if is_error_in_success else status, body):
                     if await attempt.try_without_recall():
                         continue
                     turn.is_refused, turn.may_cost = True, False
